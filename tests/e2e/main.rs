@@ -45,6 +45,7 @@ mod secrets;
 mod self_healing;
 #[path = "../../crates/store/tests/servers/mod.rs"]
 mod servers;
+mod sessions;
 mod settings;
 mod shutdown;
 mod slots;

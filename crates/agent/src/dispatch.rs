@@ -4,5 +4,6 @@ pub(crate) mod calls;
 pub(crate) mod fan_out;
 mod hba;
 pub(crate) mod listener;
+pub(crate) mod relay;
 mod storage;
 mod verifier;

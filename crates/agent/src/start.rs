@@ -32,7 +32,7 @@ use crate::base::paths::{guard_socket, owner, server_dir, wal_dir};
 use crate::base::random::random_number;
 use crate::base::snapshot::SharedSnapshot;
 use crate::dispatch::calls::Dispatcher;
-use crate::dispatch::listener;
+use crate::dispatch::{listener, relay};
 use crate::membership::follow::follow_members;
 use crate::membership::startup::{leave_cluster, open_or_join};
 use crate::membership::{admit, bootstrap, first_commit, removal};
@@ -200,6 +200,7 @@ fn spawn_sync_tasks(dispatcher: &Dispatcher, store: &Store) {
         let me = &config.name;
         runtime.spawn(settings::keep(local.clone(), shared.clone(), store.clone(), me.clone()));
         runtime.spawn(backups::start(dispatcher.backups.clone()));
+        runtime.spawn(relay::start(config.clone(), peers.clone(), store.clone()));
         runtime.spawn(proxy::keep(config.clone(), store.clone()));
         runtime.spawn(slot_copies::keep(local.clone(), peers.clone(), shared.clone(), me.clone()));
     }
@@ -265,10 +266,11 @@ fn local_server(config: &HostConfig, guard: Guard, secrets: &Keyring) -> Result<
     dir.create(run_as)?;
     let node = config.name.to_string();
     let server = ServerConfig { node, listen, port, members: 3, ..ServerConfig::default() };
-    let tls =
-        server.listens_beyond_loopback().then(|| server_tls::install(config, &dir, run_as)).transpose()?;
+    // A server on loopback needs TLS only for relayed connections.
+    let offers_tls = server.listens_beyond_loopback() || config.kind == Kind::Data && programs.supports_tls();
+    let tls = offers_tls.then(|| server_tls::install(config, &dir, run_as)).transpose()?;
     let ca = dir.secrets().join(server_tls::TRUSTED);
-    let transport = if tls.is_some() { Transport::Tls { ca } } else { Transport::Plain };
+    let transport = if server.listens_beyond_loopback() { Transport::Tls { ca } } else { Transport::Plain };
     let server = ServerConfig { tls, ..server };
     let log = dir.log_file();
     let site = ServerEnvironment { dir, programs, run_as, secrets: secrets.clone(), transport, guard, log };

@@ -32,7 +32,9 @@ pub struct ProxyStatus {
     pub servers: u64,
     /// Number of clients that keep a server connection between transactions because of their session state.
     pub pinned: u64,
-    /// The largest groups of those clients, at most six.
+    /// Number of those clients that a switchover would disconnect.
+    pub immovable: u64,
+    /// The largest groups of pinned clients, at most six, beginning with those that a switchover would disconnect.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pins: Vec<PinnedClients>,
     /// Number of other clients whose transaction on the primary has been open for more than a second.
@@ -67,6 +69,16 @@ pub struct PinnedClients {
     pub reason: String,
     /// Whether their server is the primary.
     pub on_primary: bool,
+    /// Whether a switchover would move their channels and locks to the new primary.
+    pub movable: bool,
+}
+
+impl PinnedClients {
+    /// Whether a switchover would disconnect them.
+    #[must_use]
+    pub fn is_immovable(&self) -> bool {
+        self.on_primary && !self.movable
+    }
 }
 
 impl std::fmt::Display for PinnedClients {
@@ -122,16 +134,24 @@ impl ProxyStatus {
         words
     }
 
+    /// The pinned clients that a switchover would move, if there are any.
+    #[must_use]
+    pub fn moved_by_switchover(&self) -> Option<String> {
+        let all: Vec<String> =
+            self.pins.iter().filter(|group| group.movable).map(ToString::to_string).collect();
+        (!all.is_empty()).then(|| format!("on proxy {} ({})", self.name, all.join("; ")))
+    }
+
     /// The clients that would get an error in a switchover, if there are any.
     #[must_use]
     pub fn interrupted_by_switchover(&self) -> Option<String> {
-        let listed = self.pins.iter().filter(|group| group.on_primary).map(ToString::to_string);
-        let unlisted = self.pins.iter().fold(self.pinned, |rest, group| rest.saturating_sub(group.clients));
+        let listed = self.pins.iter().filter(|group| group.is_immovable());
+        let unlisted = listed.clone().fold(self.immovable, |rest, group| rest.saturating_sub(group.clients));
         let others =
             [(unlisted, "pinned for other reasons"), (self.long_transactions, "in a long transaction")];
         let others =
             others.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}"));
-        let all: Vec<String> = listed.chain(others).collect();
+        let all: Vec<String> = listed.map(ToString::to_string).chain(others).collect();
         (!all.is_empty()).then(|| format!("on proxy {} ({})", self.name, all.join("; ")))
     }
 }

@@ -17,6 +17,9 @@ pub struct SwitchoverBody {
     pub to: Option<NodeId>,
     /// Scheduled start, in Unix milliseconds. If omitted, the switchover starts immediately.
     pub at_ms: Option<u64>,
+    /// Overrides the setting `switchover_grace_ms`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grace_ms: Option<u64>,
     /// Report what would happen without changing anything.
     pub dry_run: bool,
 }

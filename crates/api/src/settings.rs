@@ -22,13 +22,15 @@ pub mod value;
 pub const FAILURE_DETECTION: &str = "failure_detection_ms";
 
 /// The top-level keys of the text, apart from `backup` and `proxy`.
-pub const KEYS: [&str; 10] = [
+pub const KEYS: [&str; 12] = [
     FAILURE_DETECTION,
     "durability",
     "acks",
     "promotion",
     "across_zones",
     "clone_rate_mb",
+    "switchover_grace_ms",
+    "trusted_proxies",
     "hba",
     "ident",
     "parameters",
@@ -228,6 +230,14 @@ pub fn to_text(settings: &Settings, since: u64) -> String {
         settings.across_zones
     ));
     add(format!("clone_rate_mb = {} # MB/s for a base backup; 0: no limit", settings.clone_rate_mb));
+    add(format!(
+        "switchover_grace_ms = {} # time for open transactions to finish",
+        settings.switchover_grace_ms
+    ));
+    add(format!(
+        "trusted_proxies = {:?} # standalone proxies that may log in as any role",
+        settings.trusted_proxies
+    ));
     // Individually set keys can put the value out of range. It is then only a comment.
     let detection = settings.timing.suspicion_ms;
     let derived = text_base(&settings.timing).with_failure_detection(detection).ok();
@@ -420,6 +430,15 @@ fn set_own(settings: &mut Settings, name: &str, value: &str) -> Result<(), Strin
             let number = value.strip_suffix("MB/s").or(value.strip_suffix("MB")).unwrap_or(value);
             settings.clone_rate_mb =
                 number.trim_end().parse().map_err(|_| wrong("a whole number of MB/s"))?;
+        }
+        "switchover_grace_ms" if value.is_empty() => settings.switchover_grace_ms = usual.switchover_grace_ms,
+        "switchover_grace_ms" => {
+            let ms = crate::times::count_of(value, Duration::from_millis(1));
+            settings.switchover_grace_ms = ms.map_err(|_| wrong("a duration, such as 5s"))?;
+        }
+        "trusted_proxies" => {
+            let names = value.split([',', ' ', '[', ']', '"', '\'']).filter(|name| !name.is_empty());
+            settings.trusted_proxies = names.map(String::from).collect();
         }
         "across_zones" if value.is_empty() => settings.across_zones = usual.across_zones,
         "across_zones" => {

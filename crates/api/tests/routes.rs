@@ -162,7 +162,7 @@ fn a_hand_over_is_told_while_there_is_one() {
     let quiet = leader_reports(|_| {});
     let speaks = leader_reports(|r| r.leading.as_mut().expect("it leads").handing_over = true);
     assert!(!told(&state, &quiet, "n1"), "it was called off");
-    state.ctl.target = Some(Switchover { to: Some(node("n2")), at_ms: None, asked_ms: 0 });
+    state.ctl.target = Some(Switchover { to: Some(node("n2")), at_ms: None, asked_ms: 0, grace_ms: None });
     assert!(told(&state, &quiet, "n1"));
     assert!(!told(&state, &quiet, "n2"), "a standby has nothing to hand over");
     assert!(told(&state, &speaks, "n2"), "the leader told it");

@@ -84,7 +84,9 @@ impl ClusterState {
                 members::set_state(self, c, member, state, *attached, *rebuilt)
             }
             Change::Reinit { node } => members::reinit(self, c, node),
-            Change::Switchover { to, at_ms } => operator::switchover(self, c, to.as_ref(), *at_ms),
+            Change::Switchover { to, at_ms, grace_ms } => {
+                operator::switchover(self, c, to.as_ref(), *at_ms, *grace_ms)
+            }
             Change::Aim { to } => operator::aim(self, c, to),
             Change::CancelSwitchover { why } => operator::cancel(self, c, why),
             Change::Pause => operator::pause(self, c, true),

@@ -158,6 +158,9 @@ pub enum Change {
         to: Option<NodeId>,
         /// Not before, Unix milliseconds.
         at_ms: Option<u64>,
+        /// Overrides `Settings::switchover_grace_ms`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        grace_ms: Option<u64>,
     },
     /// The leader chose whom a switchover goes to.
     Aim {
@@ -303,6 +306,7 @@ impl Change {
                 | BackupChange::Chain { .. } => BACKUP_LEVEL,
             },
             Self::Record(_) => INCIDENT_LEVEL,
+            Self::Switchover { grace_ms: Some(_), .. } => crate::policy::SESSION_LEVEL,
             Self::Standby(
                 StandbyChange::Begin { .. }
                 | StandbyChange::Follow { .. }

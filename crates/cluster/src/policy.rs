@@ -79,6 +79,14 @@ pub struct Settings {
     /// Maximum transfer rate of a base backup from the primary, in MB/s.
     /// Limits: 1 to 1024, or 0 for no limit.
     pub clone_rate_mb: u32,
+    /// Time that open transactions and short pins get to finish in a switchover, while new transactions wait. A request
+    /// that omits this key leaves it unchanged.
+    /// Limits: 100 to 30000.
+    pub switchover_grace_ms: u64,
+    /// Names of the standalone proxies that may log in as any role, to keep their clients connected after a password
+    /// change. `*` matches every name. A request that omits this key leaves it unchanged.
+    /// Limits: 100 names.
+    pub trusted_proxies: Vec<String>,
     /// Settings of the members' proxies: dotted TOML keys, and values in TOML syntax. A request that omits
     /// this key leaves them unchanged.
     /// Limits: 32 kB; no passwords.
@@ -100,10 +108,27 @@ impl Default for Settings {
             ident: Vec::new(),
             across_zones: false,
             clone_rate_mb: 100,
+            switchover_grace_ms: GRACE_DEFAULT_MS,
+            trusted_proxies: Vec::new(),
             proxy: BTreeMap::new(),
             backup: BackupSettings::default(),
         }
     }
+}
+
+/// The compatibility level from which a switchover's grace period and `Settings::trusted_proxies` may be set.
+pub const SESSION_LEVEL: u32 = 5;
+/// The default of `Settings::switchover_grace_ms`.
+pub const GRACE_DEFAULT_MS: u64 = 1_000;
+
+/// Checks the grace period of a switchover. It must leave held clients time within the proxy's default hold timeout.
+///
+/// # Errors
+/// It is out of range.
+pub fn check_grace(ms: u64) -> Result<u64, &'static str> {
+    Some(ms)
+        .filter(|ms| (100..=30_000).contains(ms))
+        .ok_or("the grace period of a switchover must be between 100 ms and 30 s")
 }
 
 /// The line of `Settings::hba` that turns the built-in catch-all rule off. It is a valid rule, so that a
@@ -190,6 +215,13 @@ impl Settings {
         }
         if self.clone_rate_mb > CLONE_RATE_MAX_MB {
             return Err("clone_rate_mb must be between 1 and 1024, or 0 for no limit");
+        }
+        check_grace(self.switchover_grace_ms)?;
+        let is_name = |name: &String| name == "*" || crate::types::NodeId::new(name).is_ok();
+        if self.trusted_proxies.len() > 100 || !self.trusted_proxies.iter().all(is_name) {
+            return Err(
+                "trusted_proxies must list at most 100 proxy names, as 'tanist status' shows them, or *",
+            );
         }
         self.backup.check(&self.parameters)?;
         self.timing.check()

@@ -36,7 +36,7 @@ pub const OLD_SETTINGS_MAX: usize = 16;
 /// What this build understands of what others may ask for. A change that an older build
 /// would judge otherwise, or not at all, has a level, and is refused below it; the leader
 /// raises the agreed level (`Raise`) once every member reports one as high.
-pub const LEVEL: u32 = 4;
+pub const LEVEL: u32 = 5;
 /// The level of the first release, on which every cluster is claimed.
 pub const FIRST_LEVEL: u32 = 1;
 
@@ -146,6 +146,15 @@ pub struct Switchover {
     pub at_ms: Option<u64>,
     /// When it was asked for, Unix milliseconds.
     pub asked_ms: u64,
+    /// Overrides `Settings::switchover_grace_ms`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grace_ms: Option<u64>,
+}
+
+impl Switchover {
+    /// The two keys of the shared advisory lock with which a proxy marks a session that it is moving. The agents of the
+    /// old and the new primary wait briefly for its release.
+    pub const MOVE_LOCK: (i32, i32) = (0x5441_4e49, 1);
 }
 
 impl ClusterState {

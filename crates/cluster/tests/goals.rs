@@ -36,7 +36,8 @@ fn a_primary_that_is_down_or_about_to_change_does_not_meet_a_switchover() {
     let goal = |to, is_writable| Goal::Switchover { to: Some(to), at_ms: None, is_writable };
     assert!(goal(&n1, true).met_by(&state).is_some());
     assert_eq!(goal(&n1, false).met_by(&state), None);
-    let pending = must(&state, "n1", Change::Switchover { to: Some(n2.clone()), at_ms: None });
+    let pending =
+        must(&state, "n1", Change::Switchover { to: Some(n2.clone()), at_ms: None, grace_ms: None });
     assert_eq!(goal(&n1, true).met_by(&pending), None);
     assert!(goal(&n2, true).met_by(&pending).is_some());
 }

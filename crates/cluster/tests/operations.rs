@@ -24,7 +24,7 @@ fn one_standby_may_be_worked_on_and_the_last_that_acknowledges_may_not() {
     let m = &s.members[&node("n2")];
     assert!(!m.is_wal_voter() && m.is_data_voter() && !m.leads());
     assert_eq!(code(ask(&s, "n1", maintain("n3", true))), "TAN0125");
-    assert_eq!(code(ask(&s, "n1", Change::Switchover { to: None, at_ms: None })), "accepted");
+    assert_eq!(code(ask(&s, "n1", Change::Switchover { to: None, at_ms: None, grace_ms: None })), "accepted");
     let s = must(&s, "n1", maintain("n2", false));
     assert_eq!(code(ask(&s, "n1", maintain("n3", true))), "accepted");
     let relaxed = must(&cluster(&["n1", "n2"], Durability::QuorumRelaxed), "n1", maintain("n2", true));
@@ -168,7 +168,7 @@ fn what_is_due_is_done_once_and_what_is_refused_then_is_struck_off_too() {
 
 #[test]
 fn a_leader_hands_over_to_itself_only_to_be_restarted() {
-    let to = || Change::Switchover { to: Some(node("n1")), at_ms: None };
+    let to = || Change::Switchover { to: Some(node("n1")), at_ms: None, grace_ms: None };
     assert_eq!(code(ask(&three(), "n1", to())), "TAN0107");
     let servers = [(node("n1"), 11)].into();
     let s = must(&three(), "n1", Change::Restart { servers, leader_first: true, anyway: false });

@@ -179,8 +179,8 @@ impl CommandGenerator<'_> {
             },
             17 => Change::Reinit { node: self.node() },
             18 => match self.die(5) {
-                0 => Change::Switchover { to: Some(self.node()), at_ms: None },
-                1 => Change::Switchover { to: None, at_ms: None },
+                0 => Change::Switchover { to: Some(self.node()), at_ms: None, grace_ms: None },
+                1 => Change::Switchover { to: None, at_ms: None, grace_ms: None },
                 2 => Change::Aim { to: self.node() },
                 3 => Change::CancelSwitchover { why: String::new() },
                 _ => Change::SetSettings { settings: Box::new(self.settings()), from: None },

@@ -45,7 +45,7 @@ fn an_election_names_those_whose_word_counted() {
 fn a_planned_change_names_who_handed_over() {
     // n2 alone would satisfy C-3; what it was asked on is n1's word.
     let s = cluster(&["n1", "n2"], Durability::Quorum);
-    let s = must(&s, "n1", Change::Switchover { to: Some(node("n2")), at_ms: None });
+    let s = must(&s, "n1", Change::Switchover { to: Some(node("n2")), at_ms: None, grace_ms: None });
     let ballot = Ballot {
         term: Term(2),
         leader: member("n2"),

@@ -40,6 +40,10 @@ pub struct FirstStart {
     /// Initial value of the cluster setting `failure_detection_ms`.
     /// Limits: 500 to 60000.
     pub failure_detection_ms: Option<u64>,
+    /// Initial value of the cluster setting `trusted_proxies`.
+    /// Limits: list of proxy names, or `*`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub trusted_proxies: Vec<String>,
     /// Application database to create. Its owner is `user`, or `postgres` if that is unset.
     /// Limits: up to 63 bytes; case-sensitive.
     pub database: Option<String>,
@@ -63,6 +67,7 @@ impl Default for FirstStart {
             parameters: BTreeMap::new(),
             hba: Vec::new(),
             failure_detection_ms: None,
+            trusted_proxies: Vec::new(),
             database: None,
             user: None,
             password_file: None,
@@ -92,7 +97,8 @@ impl FirstStart {
         if let Some(ms) = self.failure_detection_ms {
             settings.set_failure_detection(ms, 0).map_err(|why| why.to_string())?;
         }
-        if self.backup != settings.backup {
+        if self.backup != settings.backup || !self.trusted_proxies.is_empty() {
+            settings.trusted_proxies.clone_from(&self.trusted_proxies);
             settings.backup.clone_from(&self.backup);
             settings.check()?;
         }

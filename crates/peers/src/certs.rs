@@ -150,6 +150,14 @@ impl CertificateAuthority {
         self.sign(&name, vec![name.clone()], vec![ExtendedKeyUsagePurpose::ClientAuth], &request.public_key)
     }
 
+    /// Issues a client certificate for PostgreSQL. It names neither a member nor a proxy, so no agent accepts it.
+    pub(crate) fn issue_to_client(&self, common_name: &str) -> Result<IssuedCertificate, PeersError> {
+        let key = KeyPair::generate().map_err(material_error)?;
+        let certificate =
+            self.sign(&common_name, Vec::new(), vec![ExtendedKeyUsagePurpose::ClientAuth], &key)?;
+        Ok(IssuedCertificate { certificate, key: key.serialize_pem() })
+    }
+
     fn sign(
         &self,
         who: &impl std::fmt::Display,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use cluster::NodeId;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -9,6 +10,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::certs::COMMON_NAME;
 use crate::error::{PeersError, of_handshake, unreachable_at};
+use crate::frame::{self, Frame};
 use crate::identity::{Identity, node_of};
 
 /// Longest that connecting and the handshake may take.
@@ -26,6 +28,19 @@ pub(crate) async fn connect(identity: &Identity, address: &str) -> Result<(TlsSt
     let (stream, who) = handshake(TlsConnector::from(identity.client.clone()), socket, address).await?;
     who.map(|who| (stream, who))
         .ok_or_else(|| unreachable_at(address, "the certificate does not identify a member"))
+}
+
+/// Sends a request and returns the body of its answer.
+pub(crate) async fn exchange(
+    stream: &mut TlsStream,
+    address: &str,
+    request: &Frame,
+) -> Result<Bytes, PeersError> {
+    frame::write(stream, request).await.map_err(|why| unreachable_at(address, why))?;
+    frame::read(stream)
+        .await?
+        .map(|answer| answer.body)
+        .ok_or_else(|| unreachable_at(address, "connection closed"))
 }
 
 impl Identity {

@@ -43,6 +43,8 @@ pub enum FrameKind {
     Call = 12,
     /// How its clients fare, from a proxy that watches.
     Presence = 13,
+    /// A proxy's request for a server connection as the user in the body. An empty answer grants it.
+    Relay = 14,
 }
 
 impl FrameKind {

@@ -7,10 +7,10 @@ use cluster::NodeId;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
 
-use crate::certs::{self, NODE_SUFFIX, PROXY_SUFFIX};
+use crate::certs::{self, CertificateAuthority, NODE_SUFFIX, PROXY_SUFFIX};
 use crate::error::{PeersError, file_error, material_error};
 use crate::resolver::{CertResolver, ChainResolver, TlsMaterial};
 use crate::server_ca::{EitherCaVerifier, ServerCa};
@@ -129,6 +129,27 @@ impl Identity {
     #[must_use]
     pub fn connector(&self) -> tokio_rustls::TlsConnector {
         tokio_rustls::TlsConnector::from(self.database.clone())
+    }
+
+    /// A copy that presents a new certificate with this common name to PostgreSQL. Its key exists only in memory.
+    ///
+    /// # Errors
+    /// `Material`.
+    pub fn as_database_client(
+        &self,
+        ca: &CertificateAuthority,
+        common_name: &str,
+    ) -> Result<Self, PeersError> {
+        let issued = ca.issue_to_client(common_name)?;
+        let certificate =
+            CertificateDer::from_pem_slice(issued.certificate.as_bytes()).map_err(material_error)?;
+        let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).map_err(material_error)?;
+        let mut database = (*self.database).clone();
+        let own = CertifiedKey::from_der(vec![certificate], key, database.crypto_provider())
+            .map_err(material_error)?;
+        database.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(own));
+        database.resumption = rustls::client::Resumption::disabled();
+        Ok(Self { database: Arc::new(database), ..self.clone() })
     }
 
     /// The certificate and key in force, for other listeners of this host.

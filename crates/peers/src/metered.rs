@@ -7,19 +7,37 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, Join, ReadBuf, ReadHalf, Take, WriteHalf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf, Take};
 use tokio_rustls::server::TlsStream;
 
 /// Enough for a repeated post-quantum `ClientHello` and a chain of large certificates.
 const HANDSHAKE_BYTES_MAX: u64 = 12 << 10;
 
-/// A socket whose input stalls at a limit.
-pub type MeteredStream<S> = Join<StallingStream<ReadHalf<S>>, WriteHalf<S>>;
+/// A socket whose input stalls at a limit instead of ending: rustls may read on after a handshake, and would remember
+/// an end.
+pub struct MeteredStream<S>(Take<S>);
 
-/// Stalls at its limit instead of ending: rustls may read on after a handshake, and would remember an end.
-pub struct StallingStream<R>(Take<R>);
+impl<S: AsyncRead> MeteredStream<S> {
+    pub(crate) fn socket(&self) -> &S {
+        self.0.get_ref()
+    }
+}
 
-impl<R: AsyncRead + Unpin> AsyncRead for StallingStream<R> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for MeteredStream<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(self.0.get_mut()).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(self.0.get_mut()).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(self.0.get_mut()).poll_shutdown(cx)
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for MeteredStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -31,15 +49,14 @@ impl<R: AsyncRead + Unpin> AsyncRead for StallingStream<R> {
 
 /// Prepares an accepted socket for the handshake. One that is too large never ends, so it needs a deadline.
 pub fn limit_handshake<S: AsyncRead + AsyncWrite>(socket: S) -> MeteredStream<S> {
-    let (reader, writer) = tokio::io::split(socket);
-    tokio::io::join(StallingStream(reader.take(HANDSHAKE_BYTES_MAX)), writer)
+    MeteredStream(socket.take(HANDSHAKE_BYTES_MAX))
 }
 
 /// Lifts the limit once the handshake is complete.
 pub fn established<S: AsyncRead + AsyncWrite>(
     mut stream: TlsStream<MeteredStream<S>>,
 ) -> TlsStream<MeteredStream<S>> {
-    stream.get_mut().0.reader_mut().0.set_limit(u64::MAX);
+    stream.get_mut().0.0.set_limit(u64::MAX);
     stream
 }
 

@@ -1,5 +1,7 @@
 //! Connections: one out to every other agent, any number in.
 
+pub mod relay;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,9 +17,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_rustls::LazyConfigAcceptor;
 
+use self::relay::RelayRequest;
 use crate::admission::{Admission, ConnectionPermit};
 use crate::connection::{PeerConnection, QUEUE_MAX, RECONNECT};
-use crate::dial::{CONNECT_LIMIT, connect, tune};
+use crate::dial::{CONNECT_LIMIT, TlsStream, connect, exchange, tune};
 use crate::enrollment::{JoinQueue, PendingJoin};
 use crate::error::{PeersError, of_handshake, unreachable_at};
 use crate::frame::{self, Frame, FrameKind};
@@ -28,6 +31,7 @@ use crate::throttled_log;
 
 /// Connections that may be coming in at a time.
 const INCOMING_MAX: usize = 256;
+const RELAY_QUEUE_MAX: usize = 64;
 /// Whoever has a connection open says something many times a second; one that is silent
 /// for so long lost its other end in a cut, which nothing else tells this one.
 pub const IDLE_LIMIT: Duration = Duration::from_secs(30);
@@ -66,6 +70,7 @@ pub struct Peers {
     connections: Arc<Mutex<BTreeMap<NodeId, PeerConnection>>>,
     listens_on: SocketAddr,
     joins: Arc<Mutex<Option<mpsc::Receiver<PendingJoin>>>>,
+    relays: Arc<Mutex<Option<mpsc::Receiver<RelayRequest>>>>,
 }
 
 impl Peers {
@@ -85,7 +90,9 @@ impl Peers {
         let listens_on = listeners[0].0;
         let (tx, rx) = mpsc::channel(QUEUE_MAX);
         let (join_queue, joins) = JoinQueue::open();
+        let (relay_queue, relays) = mpsc::channel(RELAY_QUEUE_MAX);
         let inbound = InboundChannels {
+            relay_queue,
             tx,
             subscribers: config.subscribers,
             identity: config.identity.clone(),
@@ -94,14 +101,20 @@ impl Peers {
         for (_, listener) in listeners {
             tokio::spawn(accept(listener, inbound.clone()));
         }
-        let joins = Arc::new(Mutex::new(Some(joins)));
-        Ok((Self { identity: config.identity, connections: Arc::default(), listens_on, joins }, rx))
+        let (joins, relays) = (Arc::new(Mutex::new(Some(joins))), Arc::new(Mutex::new(Some(relays))));
+        Ok((Self { identity: config.identity, connections: Arc::default(), listens_on, joins, relays }, rx))
     }
 
     /// Hosts without a certificate that ask something. Once; until then they wait.
     #[must_use]
     pub fn take_join_requests(&self) -> Option<mpsc::Receiver<PendingJoin>> {
         self.joins.lock().take()
+    }
+
+    /// The proxies' requests for relayed connections. Only the first call returns them.
+    #[must_use]
+    pub fn take_relay_requests(&self) -> Option<mpsc::Receiver<RelayRequest>> {
+        self.relays.lock().take()
     }
 
     /// Who we are.
@@ -195,6 +208,36 @@ pub async fn ask_verifier(identity: &Identity, address: &str, body: Bytes) -> Re
     ask(identity, FrameKind::Verifier, address, body, ANSWER_LIMIT).await.map(|(_, answer)| answer)
 }
 
+/// A connection that stays open between requests for verifiers.
+#[derive(Default)]
+pub struct VerifierConnection(Option<(String, TlsStream)>);
+
+impl VerifierConnection {
+    /// As [`ask_verifier`], but without a time limit.
+    ///
+    /// # Errors
+    /// `Unreachable`, `BadFrame`.
+    pub async fn ask(
+        &mut self,
+        identity: &Identity,
+        address: &str,
+        body: Bytes,
+    ) -> Result<Bytes, PeersError> {
+        let request = Frame { kind: FrameKind::Verifier, body };
+        // The agent may have closed an idle connection.
+        if let Some((kept, mut stream)) = self.0.take().filter(|(kept, _)| kept == address)
+            && let Ok(answer) = exchange(&mut stream, address, &request).await
+        {
+            self.0 = Some((kept, stream));
+            return Ok(answer);
+        }
+        let (mut stream, _) = connect(identity, address).await?;
+        let answer = exchange(&mut stream, address, &request).await?;
+        self.0 = Some((address.to_string(), stream));
+        Ok(answer)
+    }
+}
+
 async fn ask(
     identity: &Identity,
     kind: FrameKind,
@@ -206,10 +249,7 @@ async fn ask(
     let asking = async {
         let connected = timeout(ANSWER_LIMIT, connect(identity, address)).await;
         let (mut stream, who) = connected.map_err(|_| late())??;
-        let gone = |e: std::io::Error| unreachable_at(address, e);
-        frame::write(&mut stream, &Frame { kind, body }).await.map_err(gone)?;
-        let answer = frame::read(&mut stream).await?;
-        answer.map(|f| (who, f.body)).ok_or_else(|| unreachable_at(address, "connection closed"))
+        Ok((who, exchange(&mut stream, address, &Frame { kind, body }).await?))
     };
     timeout(limit, asking).await.map_err(|_| late())?
 }
@@ -221,6 +261,7 @@ struct InboundChannels {
     subscribers: Subscribers,
     identity: Identity,
     join_queue: JoinQueue,
+    relay_queue: mpsc::Sender<RelayRequest>,
 }
 
 async fn accept(listener: TcpListener, inbound: InboundChannels) {
@@ -271,7 +312,8 @@ async fn serve(
     permit: &ConnectionPermit,
 ) -> Result<(), PeersError> {
     use FrameKind::{
-        Answer, Call, Drained, Lease, LeaseAsk, Presence, Raft, Report, Request, Routes, Verifier, Wal, Watch,
+        Answer, Call, Drained, Lease, LeaseAsk, Presence, Raft, Relay, Report, Request, Routes, Verifier,
+        Wal, Watch,
     };
     tune(&socket);
     let peer = socket.peer_addr().map(|a| a.to_string()).unwrap_or_default();
@@ -288,6 +330,14 @@ async fn serve(
     while let Some(frame) = timeout(IDLE_LIMIT, frame::read(&mut stream)).await.map_err(silent)?? {
         let from = match (&who, frame.kind) {
             (_, Watch) => return inbound.subscribers.serve(stream, who).await,
+            (_, Relay) => {
+                let request = RelayRequest {
+                    from: who,
+                    user: String::from_utf8_lossy(&frame.body).into_owned(),
+                    stream,
+                };
+                return inbound.relay_queue.try_send(request).map_err(|why| unreachable_at(&peer, why));
+            }
             (_, Routes | Drained | LeaseAsk | Lease | Presence | Answer) => {
                 return Err(PeersError::BadFrame("unsolicited message"));
             }

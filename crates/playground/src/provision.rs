@@ -18,7 +18,7 @@ use crate::layout::{ClusterOptions, PROXY, Plan, PlannedNode};
 
 impl Plan {
     /// Certificates, passwords, token and a configuration for each node; a certificate for a proxy.
-    pub(crate) fn provision(&self, owner: RunAs) -> Result<(), PlaygroundError> {
+    pub(crate) fn provision(&self, owner: RunAs, trusts_proxy: bool) -> Result<(), PlaygroundError> {
         let ca = CertificateAuthority::create("playground").map_err(material)?;
         ca.save(&self.dir).map_err(material)?;
         let proxy = NodeId::new(PROXY).map_err(material)?;
@@ -27,7 +27,7 @@ impl Plan {
         let secrets = Secrets::generate().map_err(material)?;
         let token = Secrets::generate().map_err(material)?;
         for node in &self.nodes {
-            self.provision_node(node, &ca, &secrets, owner)?;
+            self.provision_node(node, &ca, &secrets, owner, trusts_proxy)?;
             write(&self.token_file_of(node), &format!("{}\n", token.monitor.reveal()), 0o600)?;
         }
         if let Some(first) = self.nodes.first() {
@@ -48,6 +48,7 @@ impl Plan {
         ca: &CertificateAuthority,
         secrets: &Secrets,
         owner: RunAs,
+        trusts_proxy: bool,
     ) -> Result<(), PlaygroundError> {
         let dir = self.node_dir(node);
         let home = postgres::NodeDir::new(&dir).map_err(material)?;
@@ -64,7 +65,8 @@ impl Plan {
         if first {
             write(&dir.join("bootstrap"), "", 0o600)?;
         }
-        let config = self.host_config(node, first);
+        let mut config = self.host_config(node, first);
+        config.first_start.trusted_proxies.extend((first && trusts_proxy).then(|| PROXY.to_string()));
         let text = toml::to_string(&config).map_err(material)?;
         write(&dir.join("tanist.toml"), &text, 0o644)
     }

@@ -242,6 +242,7 @@ impl ServerConfig {
     pub fn access(&self, features: &VersionFeatures, owner: RunAs) -> [(hba::AuthFileKind, String); 2] {
         let users = hba::local_users(owner);
         let rules = hba::rules(self.listens_beyond_loopback(), users.is_empty(), &self.hba);
+        let rules = if self.tls.is_some() { rules } else { hba::without_relay(&rules) };
         let rules = if features.settings_of_12 { rules } else { hba::for_version_11(&rules) };
         [(hba::AuthFileKind::Hba, rules), (hba::AuthFileKind::Ident, hba::map(&users, &self.ident))]
     }

@@ -45,6 +45,13 @@ impl Programs {
         Ok(Self { bin_dir: bin_dir.to_path_buf(), version, differences: version.differences()? })
     }
 
+    /// Whether the server was built with TLS. Other builds reject the option before they look for a data directory.
+    #[must_use]
+    pub fn supports_tls(&self) -> bool {
+        let answer = Command::new(self.path("postgres")).args(["-C", "ssl", "--ssl=on"]).env_clear().output();
+        answer.is_ok_and(|answer| !String::from_utf8_lossy(&answer.stderr).contains("not supported"))
+    }
+
     /// Those of a host without a server: a witness never runs any.
     #[must_use]
     pub fn none() -> Self {

@@ -58,6 +58,12 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
+    /// Whether this user's password is checked against the verifier that the cluster has.
+    pub fn uses_cluster_verifier(&self, user: &str) -> bool {
+        let secrets = self.secrets.borrow();
+        matches!(secrets.asks, SecretSource::Cluster(_)) && !secrets.common.list.contains_key(user)
+    }
+
     /// Who a client is at the servers, and what proves it there, if that is not what it has shown itself.
     #[must_use]
     pub fn server_identity(&self, database: &str, user: &str) -> (String, Option<ServerCredential>) {
@@ -256,6 +262,10 @@ async fn find(
     match &secrets.asks {
         SecretSource::FileOnly => Ok(None),
         SecretSource::Cluster(verifiers) => {
+            let primary = auth.pooler.routing.borrow().primary.clone();
+            if let Some(agent) = primary.and_then(|primary| auth.pooler.dialer.agent_of(&primary)) {
+                Box::pin(verifiers.refresh(request.user, agent)).await;
+            }
             // The client is told why, before its login is ended for taking too long.
             let limit = auth.config.hold.timeout.min(auth.config.timeouts.client_login.mul_f32(0.95));
             verifiers.wait_for(request.user, limit).await.map(|secret| secret.map(Some)).map_err(|why| {

@@ -20,6 +20,7 @@ mod resolve_commit;
 mod server_loss;
 mod startup_params;
 mod strict_read;
+mod switchover;
 mod task;
 mod terminated;
 mod timeouts;
@@ -47,8 +48,6 @@ use crate::pool::waiter::{HeldBytes, Waiter};
 
 /// Longest that last words may take to be sent.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A switchover waits for a pin up to this age. An older one is unlikely to end within the grace period.
-const SHORT_PIN_AGE: Duration = Duration::from_secs(5);
 /// PostgreSQL's own words (`ProcessInterrupts` in tcop/postgres.c).
 const ADMIN_SHUTDOWN_MESSAGE: &str = "terminating connection due to administrator command";
 
@@ -68,7 +67,7 @@ pub struct Client {
     fresh: bool,
     /// It goes as soon as it is between two transactions.
     leaving: bool,
-    /// It is counted among those that have a transaction on the leader.
+    /// It is counted among those for which a switchover waits.
     busy: bool,
     /// Since when what it has said waits for a lease.
     unsure: Option<Instant>,
@@ -86,6 +85,9 @@ pub struct Client {
     lost: Option<Box<(Rc<str>, Instant)>>,
     /// Its server has sent a FATAL error; neither side is read until the cause is known.
     termination: Option<Box<terminated::Termination>>,
+    moving: Option<Box<switchover::Moving>>,
+    /// The current switchover has already tried to move its session.
+    has_tried_move: bool,
 }
 
 impl Drop for Client {
@@ -134,6 +136,8 @@ impl Client {
             turn: 0,
             lost: None,
             termination: None,
+            moving: None,
+            has_tried_move: false,
         }
     }
 
@@ -184,6 +188,7 @@ impl Client {
         moved |= self.settled(cx)?;
         moved |= self.linked(cx)?;
         moved |= self.poll_server(cx)?;
+        moved |= !self.session.pins().is_empty() && self.poll_move(cx)?;
         let heard = self.poll_client(cx)?;
         if !heard && self.only_listens() {
             return Ok(false);
@@ -211,20 +216,15 @@ impl Client {
 
     fn account(&mut self) {
         self.info.note(self.ctx.pooler.now.get(), &self.pool, &self.session, self.server.as_deref());
-        self.info.waits.set(self.waiting.as_ref().map(|w| w.since).or(self.unsure));
+        self.info.waits.set(
+            self.waiting.as_ref().map(|w| w.since).or(self.unsure).or(self.moving.as_ref().map(|m| m.since)),
+        );
         self.info.prepared.set(self.session.prepared());
-        let busy = self.server.as_ref().is_some_and(|s| s.led) && !self.is_at_boundary();
+        let busy = self.delays_switchover();
         if busy != self.busy {
             self.busy = busy;
             self.ctx.account(if busy { 1 } else { -1 });
         }
-    }
-
-    /// Whether a switchover may interrupt the client here: it has neither a transaction nor a pin that may end soon.
-    fn is_at_boundary(&self) -> bool {
-        let since = || self.server.as_ref()?.info.pinned_since.get();
-        let is_recent = || since().is_none_or(|since| self.ctx.pooler.now.get() < since + SHORT_PIN_AGE);
-        self.session.is_between() && !(self.session.pins().are_transient() && is_recent())
     }
 
     /// Says something of ours, mostly the last.
@@ -272,6 +272,9 @@ impl Client {
         self.turn = self.ctx.turns.get();
         match server.socket.poll_gather(cx, alone) {
             Poll::Pending => Ok(false),
+            Poll::Ready(Ok(0) | Err(_)) if server.is_relayed => {
+                self.lose(cx, ConnectionLoss::Silent, None).map(|()| true)
+            }
             Poll::Ready(Ok(0)) => self.lose(cx, ConnectionLoss::Ended, None).map(|()| true),
             Poll::Ready(Err(why)) => {
                 // On the same host nothing is lost on the way: what came before a reset was read.
@@ -352,13 +355,17 @@ impl Client {
     /// Whether the client must be kept waiting before its next transaction: the leader is about to change.
     fn is_held(&self) -> bool {
         let routing = self.ctx.pooler.routing.borrow();
-        self.server.is_some()
-            && (routing.holds(self.pool.wants.get()) || self.pool.paused.get())
-            && if routing.primary.is_some() { self.is_at_boundary() } else { self.session.is_between() }
+        self.moving.is_some()
+            || self.server.is_some()
+                && (routing.holds(self.pool.wants.get()) || self.pool.paused.get())
+                && if routing.primary.is_some() { self.is_at_boundary() } else { self.session.is_between() }
     }
 
     fn poll_client(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
-        let awaits = self.settling.is_some() || self.waiting.is_some() || self.termination.is_some();
+        let awaits = self.settling.is_some()
+            || self.waiting.is_some()
+            || self.termination.is_some()
+            || self.moving.is_some();
         if awaits || self.session.is_inspecting() || !self.socket.is_drained() {
             return Ok(false);
         }

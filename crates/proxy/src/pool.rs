@@ -24,6 +24,7 @@ mod pinned;
 pub(crate) mod pooled;
 mod reserve;
 pub(crate) mod server_info;
+pub(crate) mod session_move;
 pub(crate) mod shared;
 mod slow_start;
 mod transfer;
@@ -56,7 +57,6 @@ use crate::config::Config;
 use crate::config::database::{ReservePool, Retention};
 use crate::config::target::Target;
 use crate::config::timeouts::Timeouts;
-use crate::server::credential::ServerCredential;
 use crate::server::{ConnectError, connect_query};
 use crate::topology::routing::{RouteRequest, is_same};
 
@@ -107,8 +107,6 @@ pub struct Pool {
     pub timeouts: Cell<Timeouts>,
     /// Addresses that have just refused it.
     pub backoff: Backoff,
-    /// How to log in to a server as this user.
-    pub credential: RefCell<Option<ServerCredential>>,
     pub functions: Rc<RefCell<FunctionCache>>,
     /// Whether statements that would pin another client are refused.
     pub refuses_pins: Cell<bool>,
@@ -145,7 +143,6 @@ impl Pool {
             reserve: Cell::new(config.reserve(&key.database, &key.user)),
             timeouts: Cell::new(config.timeouts(&key.database, &key.user)),
             backoff: Backoff::default(),
-            credential: RefCell::default(),
             functions: Rc::default(),
             refuses_pins: Cell::new(false),
             flushed_wal: Cell::new(None),
@@ -480,8 +477,9 @@ impl Pool {
         }
         let other = ctx.pool(&PoolKey { target, ..self.key.clone() });
         // Its own clients may have logged in with a newer password.
-        if other.share.clients() == 0 || other.credential.borrow().is_none() {
-            other.credential.borrow_mut().clone_from(&self.credential.borrow());
+        if other.share.clients() == 0 || other.share.credential.lock().value.is_none() {
+            let credential = self.share.credential.lock().clone();
+            *other.share.credential.lock() = credential;
         }
         other
     }

@@ -96,6 +96,7 @@ pub struct TlsContexts {
     pub clients: Option<TlsTerminator>,
     pub cluster: Option<tokio_rustls::TlsConnector>,
     pub fixed: Option<Connector>,
+    pub identity: Option<peers::Identity>,
 }
 
 impl Reactor {
@@ -112,6 +113,7 @@ impl Reactor {
         let dialer = Dialer {
             config: config.clone(),
             cluster_tls: tls.cluster,
+            identity: tls.identity,
             fixed_tls: RefCell::new(tls.fixed),
             routes: subscriber.as_ref().map(|subscriber| subscriber.routes()),
         };

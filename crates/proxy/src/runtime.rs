@@ -120,6 +120,7 @@ async fn follow_files(identity: peers::Identity, reactor: Rc<Reactor>) {
 struct ReactorBuilder {
     config: Arc<Config>,
     identity: Option<peers::Identity>,
+    verifiers: Option<VerifierCache>,
     common: SharedSecrets,
     /// The same for all threads: who asked twice could tell by it that there is no such user.
     mock: [u8; 32],
@@ -140,8 +141,11 @@ impl ReactorBuilder {
             .map_err(|e| RunError::File(format!("could not generate random bytes: {e}")))?;
         let tls = config.tls.as_ref().map(TlsTerminator::load).transpose()?;
         let fixed = Connector::load(&config.server_tls).map_err(RunError::File)?;
-        let tls = TlsContexts { clients: tls, cluster: server_tls, fixed };
-        Ok(Self { config, identity, common, mock, tls })
+        let tls = TlsContexts { clients: tls, cluster: server_tls, fixed, identity: identity.clone() };
+        let verifiers = identity.clone().zip(config.cluster.as_ref());
+        let verifiers =
+            verifiers.map(|(identity, cluster)| VerifierCache::new(identity, cluster.agents.clone()));
+        Ok(Self { config, identity, verifiers, common, mock, tls })
     }
 
     /// The proxy's identity and the agents' addresses; `None` without a cluster.
@@ -150,7 +154,7 @@ impl ReactorBuilder {
     }
 
     fn reactor(&self, index: usize, shared: &SharedState) -> Result<Rc<Reactor>, RunError> {
-        let verifiers = self.agents().map(|(identity, agents)| VerifierCache::new(identity, agents.to_vec()));
+        let verifiers = self.verifiers.as_ref().map(VerifierCache::for_thread);
         let asks = SecretSource::of(self.config.auth.kind, verifiers).map_err(RunError::File)?;
         let secrets = Secrets { common: self.common.clone(), asks, mock: self.mock };
         Ok(Reactor::new(index, shared.clone(), (*self.config).clone(), secrets, self.tls.clone()))

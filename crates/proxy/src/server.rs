@@ -20,6 +20,8 @@ use wire::frame::Header;
 use crate::net::buffered::BufferedSocket;
 use crate::net::liveness::CHECK_INTERVAL;
 
+/// The limit of `ServerConnection::notifications`.
+const NOTIFICATION_BYTES_MAX: usize = 4 << 20;
 /// A client's good-bye.
 const TERMINATE: &[u8] = b"X\0\0\0\x04";
 /// The timeline stands in the first eight digits of a WAL file's name (`XLogFileName` in access/xlog_internal.h).
@@ -87,6 +89,15 @@ impl ConnectError {
     }
 }
 
+fn collect(notifications: &mut Option<Vec<u8>>, body: &[u8]) -> io::Result<()> {
+    let Some(all) = notifications else { return Ok(()) };
+    if all.len() > NOTIFICATION_BYTES_MAX {
+        return Err(io::Error::other("too many notifications arrived"));
+    }
+    wire::put::message(all, wire::back::NOTIFICATION, |to| to.extend_from_slice(body));
+    Ok(())
+}
+
 /// A connection that has logged in.
 pub struct ServerConnection {
     pub socket: BufferedSocket,
@@ -98,6 +109,10 @@ pub struct ServerConnection {
     /// Process and secret, for cancelling.
     pub key: (u32, Vec<u8>),
     pub opened: Instant,
+    /// It leads through the server's agent, which can close it without having delivered all that the server sent.
+    pub is_relayed: bool,
+    /// If set, the notifications that arrive while no client uses the connection are collected here.
+    pub notifications: Option<Vec<u8>>,
 }
 
 impl ServerConnection {
@@ -110,7 +125,16 @@ impl ServerConnection {
         key: (u32, Vec<u8>),
         opened: Instant,
     ) -> Self {
-        Self { is_local: socket.stream().is_local(), socket, backend, address, key, opened }
+        Self {
+            is_local: socket.stream().is_local(),
+            socket,
+            backend,
+            address,
+            key,
+            opened,
+            is_relayed: false,
+            notifications: None,
+        }
     }
 
     /// Whether an idle one is still good: nothing has come but notices and settings, and it has not ended.
@@ -130,6 +154,13 @@ impl ServerConnection {
         }
     }
 
+    /// Completes when an idle connection ends.
+    pub async fn closed(&mut self) {
+        while self.consume_idle_messages()
+            && matches!(std::future::poll_fn(|cx| self.socket.poll_fill(cx)).await, Ok(1..))
+        {}
+    }
+
     /// What may come while nobody uses it. An error then always ends the connection.
     #[cold]
     fn consume_idle_messages(&mut self) -> bool {
@@ -139,7 +170,8 @@ impl ServerConnection {
             let Some((header, body)) = header.and_then(|h| Some((h, h.body(there)?))) else { return true };
             match header.tag {
                 wire::back::PARAMETER_STATUS => self.backend.parameter_status(body),
-                wire::back::NOTICE | wire::back::NOTIFICATION => {}
+                wire::back::NOTIFICATION if collect(&mut self.notifications, body).is_ok() => {}
+                wire::back::NOTICE => {}
                 _ => return false,
             }
             let bytes = wire::frame::HEADER_BYTES + body.len();
@@ -248,6 +280,7 @@ impl ServerConnection {
                     }
                 }
                 wire::back::PARAMETER_STATUS => self.backend.parameter_status(&body),
+                wire::back::NOTIFICATION => collect(&mut self.notifications, &body)?,
                 // Its own commit did not wait for the standbys.
                 wire::back::NOTICE if wire::back::field(&body, b'R') == Some(b"SyncRepWaitForLSN") => {
                     error = Some(QueryError {

@@ -24,6 +24,7 @@ mod expect;
 mod functions;
 pub mod lease;
 pub mod merge;
+pub mod movable;
 mod pin;
 mod plan;
 pub mod prepared;

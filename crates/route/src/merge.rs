@@ -19,7 +19,7 @@ use cluster::NodeId;
 use cluster::state::Phase;
 
 use crate::cut_off::Contact;
-use crate::routes::{RouteMember, Routes, TermOpening};
+use crate::routes::{Handover, RouteMember, Routes, TermOpening};
 
 /// A word that is older says nothing about now: its agent has missed four keep-alives.
 pub const ROUTES_AGE_MAX: Duration = Duration::from_secs(1);
@@ -55,6 +55,8 @@ pub struct MergedRoutes {
     pub leader: Option<Leader>,
     /// That leader is about to shut down in order: hold new transactions.
     pub handing_over: bool,
+    /// Set while sessions can be moved to the next primary.
+    pub handover: Option<Handover>,
     /// Automatic failover is off.
     pub paused: bool,
     /// Everybody, as the one who knows best says.
@@ -77,6 +79,7 @@ impl MergedRoutes {
             phase,
             leader,
             handing_over,
+            handover,
             paused,
             members,
             openings,
@@ -84,6 +87,7 @@ impl MergedRoutes {
             contact: _,
         } = self;
         (cluster, leader, openings) == (&other.cluster, &other.leader, &other.openings)
+            && *handover == other.handover
             && (*term, *phase, *handing_over, *paused)
                 == (other.term, other.phase, other.handing_over, other.paused)
             && members.iter().map(RouteMember::steady).eq(other.members.iter().map(RouteMember::steady))
@@ -117,7 +121,14 @@ pub fn merge(agents: &BTreeMap<NodeId, AgentRoutes>, before: &MergedRoutes) -> M
     let contacts = agents.values().filter(current).filter(fresh).map(|agent| Contact::of(&agent.routes));
     let contact = contacts.max().unwrap_or_default();
     let Some(newest) = newest else {
-        return MergedRoutes { leader: None, handing_over: false, heard, contact, ..before.clone() };
+        return MergedRoutes {
+            leader: None,
+            handing_over: false,
+            handover: None,
+            heard,
+            contact,
+            ..before.clone()
+        };
     };
     let elected = newest.routes.elected();
     let own = elected.and_then(|leader| agents.get(leader)).filter(current);
@@ -128,6 +139,7 @@ pub fn merge(agents: &BTreeMap<NodeId, AgentRoutes>, before: &MergedRoutes) -> M
         term: best.routes.term,
         phase: best.routes.phase,
         handing_over: leader.is_some() && best.routes.handing_over && fresh(&best),
+        handover: best.routes.handover.clone().filter(|_| leader.is_some() && fresh(&best)),
         leader,
         paused: best.routes.paused,
         members: best.routes.members.clone(),
@@ -203,6 +215,7 @@ mod tests {
         };
         let routes = Routes {
             has_quorum: None,
+            handover: None,
             cluster: "shop".to_string(),
             from: node(from),
             term,

@@ -3,7 +3,7 @@
 use derive_more::Display;
 use strum::VariantArray;
 
-/// What can't be moved to another server. The texts are the values of the console's `pins` column, so they are fixed.
+/// State that keeps a client on its server connection. The texts are the values of the console's `pins` column, so they are fixed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display, VariantArray)]
 pub enum Pin {
     /// It LISTENs.
@@ -45,6 +45,12 @@ pub enum Pin {
 }
 
 impl Pin {
+    /// Whether a switchover can recreate this state on the next primary.
+    #[must_use]
+    pub fn is_movable(self) -> bool {
+        matches!(self, Self::Listen | Self::AdvisoryLock)
+    }
+
     fn bit(self) -> u16 {
         1 << (self as u16)
     }

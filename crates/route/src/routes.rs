@@ -42,6 +42,9 @@ pub struct Routes {
     /// The leader is about to shut down for a planned switchover: new transactions
     /// had better be held, and whoever has none running says `DrainAck`.
     pub handing_over: bool,
+    /// The details of that switchover. Only the primary's agent sends them, and only if sessions can be moved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handover: Option<Handover>,
     /// Automatic failover is off.
     pub paused: bool,
     /// Whether this agent would learn of an election: it reaches etcd, or a majority of the voting members.
@@ -53,6 +56,17 @@ pub struct Routes {
     /// The newest terms, oldest first. Empty while the present one is not open:
     /// until then no fate is settled.
     pub openings: Vec<TermOpening>,
+}
+
+/// What a proxy needs to move sessions to the next primary.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Handover {
+    /// The `host:port` of the standby that will be promoted.
+    pub target: String,
+    /// The time that open transactions get to finish.
+    pub grace_ms: u64,
+    /// The primary has terminated the sessions that are not being moved.
+    pub quiesced: bool,
 }
 
 /// What a member is to a client.
@@ -219,6 +233,7 @@ pub fn routes(
         since_ms: ctl.since_ms,
         leader: open.map(|l| l.node.clone()),
         handing_over: (ctl.target.is_some() || state.is_demoting()) && open.is_some_and(leaving),
+        handover: None,
         paused: ctl.paused,
         has_quorum: Some(voters().filter(|(node, _)| is_heard(node)).count() * 2 > voters().count()),
         members: registered.map(|(n, m)| member(state, n, m, reports.get(n), leading)).collect(),
@@ -327,6 +342,7 @@ impl Routes {
             since_ms,
             leader,
             handing_over,
+            handover,
             paused,
             has_quorum: _,
             members,
@@ -334,6 +350,7 @@ impl Routes {
         } = self;
         (cluster, from, leader, openings) == (&other.cluster, &other.from, &other.leader, &other.openings)
             && (*term, *phase, *since_ms) == (other.term, other.phase, other.since_ms)
+            && *handover == other.handover
             && (*handing_over, *paused) == (other.handing_over, other.paused)
             && members.iter().map(RouteMember::steady).eq(other.members.iter().map(RouteMember::steady))
     }

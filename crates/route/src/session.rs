@@ -46,7 +46,7 @@ use wire::back::{Diagnostic, TransactionStatus};
 
 use crate::backend::Backend;
 use crate::expect::{ExpectedReply, ReplyQueue, Requester, TransactionEnd};
-use crate::pin::Pins;
+use crate::pin::{Pin, Pins};
 use crate::plan::SendPlans;
 use crate::settings::Settings;
 
@@ -130,6 +130,8 @@ pub struct Session {
     aborted: Option<AbortedTransaction>,
     pins: Pins,
     refuses_pins: bool,
+    /// The only outstanding request began while the client had no pin.
+    began_unpinned: bool,
     reset: ResetState,
     /// `UntrackedState::mark` of the server on which the client last ran code.
     last_run: u64,
@@ -238,6 +240,26 @@ impl Session {
     #[must_use]
     pub fn pins(&self) -> Pins {
         self.pins
+    }
+
+    /// Whether it is pinned, but could be moved to the next primary now.
+    #[must_use]
+    pub fn is_movable(&self) -> bool {
+        !self.pins.is_empty()
+            && self.is_between()
+            && !self.settings.is_stale()
+            && self.pins.iter().all(Pin::is_movable)
+    }
+
+    /// Whether it is pinned only by a statement outside a block that requests a lock, and has seen no result yet.
+    #[must_use]
+    #[inline]
+    pub fn awaits_first_lock(&self) -> bool {
+        self.pins.has(Pin::AdvisoryLock)
+            && self.began_unpinned
+            && self.pins.iter().count() == 1
+            && self.transaction == TransactionStatus::Idle
+            && !(self.pipeline.is_answered() || self.commit.is_proxy_driven() || self.commit.is_in_doubt())
     }
 
     /// What it has done so far.

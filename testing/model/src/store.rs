@@ -438,7 +438,7 @@ fn member_state(standing: MembershipState) -> MemberState {
 
 /// An operator asks for it; that is the one way to a `BeginAndElect`.
 fn switchover(s: &ClusterState, to: NodeIndex) -> Option<ClusterState> {
-    let change = Change::Switchover { to: Some(node(to)), at_ms: None };
+    let change = Change::Switchover { to: Some(node(to)), at_ms: None, grace_ms: None };
     s.apply(&Command { at_ms: 0, by: node(to), change }).ok()
 }
 

@@ -251,7 +251,7 @@ impl ActionContext {
 
     /// P0, P1 and P2's first half.
     async fn hand_over(&self, term: Term) -> Result<()> {
-        let _held = self.routing.hold(term);
+        let held = self.routing.hold(term);
         let mut agreed = self.store.watch();
         tokio::select! {
             biased;
@@ -259,6 +259,10 @@ impl ActionContext {
                 return Err(cancelled_error("the switchover was canceled before the shutdown"));
             }
             () = self.routing.drain(term) => {}
+        }
+        if self.local.lifecycle.quiesce_for_moving_sessions().await {
+            held.announce_quiesced();
+            self.local.lifecycle.await_moving_sessions().await;
         }
         let _paused = self.local.archiver.pause_archiver();
         let end = self.local.lifecycle.shut_down_for_handover(HAND_OVER_LIMIT).await?;
@@ -304,7 +308,12 @@ impl ActionContext {
             let until = began + failover::fencing::first_reach(&state);
             Ok(local.site().guard.arm(Some(clock::boot_ms(until))).await?)
         };
-        self.local.promoter.promote(params, validate).await
+        self.local.promoter.promote(params, validate).await?;
+        // Listeners must be in place before the first commit of this term.
+        if self.view.state().ctl.target.is_some() {
+            self.local.lifecycle.await_moving_sessions().await;
+        }
+        Ok(())
     }
 
     /// Asks the operator's hook. One that refuses has us resign, which lets others be elected. Where

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::lease::{LeaseGrant, LeaseRequest};
-use api::routes::{DrainAck, LocalStatus, Routes, routes};
+use api::routes::{DrainAck, Handover, LocalStatus, Routes, routes};
 use bytes::Bytes;
 use cluster::{ClusterState, Term};
 use failover::ControllerEvent;
@@ -24,10 +24,6 @@ use tokio::time::timeout;
 
 use crate::base::cluster_view::ClusterView;
 use crate::base::snapshot::SharedSnapshot;
-
-/// Longest that a hand-over waits until its subscribers have drained; what runs then
-/// is ended by the shutdown.
-pub const DRAIN_LIMIT: Duration = Duration::from_millis(1000);
 
 /// The word of this agent to its subscribers.
 #[derive(Debug)]
@@ -48,12 +44,21 @@ struct PublishedRoutes {
     settings_since: u64,
     /// The term that is being handed over.
     holding: Option<Term>,
+    quiesced: bool,
     resigned: Term,
 }
 
 /// Clients are held as long as this is kept.
 #[derive(Debug)]
 pub struct ClientHold(Arc<RoutePublisher>);
+
+impl ClientHold {
+    /// Tells the proxies that only the sessions that they are moving are left on the primary.
+    pub fn announce_quiesced(&self) {
+        self.0.published.lock().quiesced = true;
+        self.0.publish();
+    }
+}
 
 impl Drop for ClientHold {
     fn drop(&mut self) {
@@ -66,6 +71,20 @@ impl Drop for ClientHold {
 #[must_use]
 pub fn is_handed_over(state: &ClusterState, term: Term) -> bool {
     state.ctl.term == term && (state.ctl.target.is_some() || state.is_demoting())
+}
+
+fn grace_ms(state: &ClusterState) -> u64 {
+    state.ctl.target.as_ref().and_then(|target| target.grace_ms).unwrap_or(state.settings.switchover_grace_ms)
+}
+
+/// `None` if no other server takes over, as in a restart or a demotion.
+fn handover(state: &ClusterState, quiesced: bool) -> Option<Handover> {
+    let to = state.ctl.target.as_ref()?.to.as_ref().filter(|to| !state.is_led_by(to))?;
+    Some(Handover {
+        target: state.members.get(to)?.addresses.postgres.clone(),
+        grace_ms: grace_ms(state),
+        quiesced,
+    })
 }
 
 impl RoutePublisher {
@@ -83,6 +102,9 @@ impl RoutePublisher {
             handing_over: published.holding == Some(state.ctl.term),
         };
         let mut now = routes(&state, &snapshot.reports, &self.view.me(), own);
+        if own.handing_over && now.handing_over {
+            now.handover = handover(&state, published.quiesced);
+        }
         if snapshot.etcd.as_ref().is_some_and(|etcd| etcd.trouble.is_none()) {
             now.has_quorum = Some(true);
         }
@@ -101,16 +123,18 @@ impl RoutePublisher {
     pub fn hold(self: &Arc<Self>, term: Term) -> ClientHold {
         // What they said of an earlier try is over.
         self.subscribers.clear_drained();
+        self.published.lock().quiesced = false;
         self.published.lock().holding = Some(term);
         self.publish();
         ClientHold(self.clone())
     }
 
-    /// Waits until no subscriber has a transaction running in `term`, or for `DRAIN_LIMIT`.
+    /// Waits until no subscriber has a transaction running in `term`, or until the grace period ends.
     pub async fn drain(&self, term: Term) {
         let mut present = self.subscribers.present();
         let all = |present: &SubscriberMap| present.values().all(|s| is_drained(s.drained.as_ref(), term));
-        let waited = timeout(DRAIN_LIMIT, present.wait_for(all)).await.is_ok();
+        let grace = Duration::from_millis(grace_ms(&self.view.state()));
+        let waited = timeout(grace, present.wait_for(all)).await.is_ok();
         if !waited {
             let late = present.borrow().values().filter(|s| !is_drained(s.drained.as_ref(), term)).count();
             tracing::warn!(%term, late, "some proxies did not drain in time; terminating their transactions");
@@ -165,7 +189,7 @@ mod tests {
             term: Term(4),
             phase: Phase::Open,
             leader: Some(MemberId::new(me.clone(), 1)),
-            target: Some(Switchover { to: None, at_ms: None, asked_ms: 0 }),
+            target: Some(Switchover { to: None, at_ms: None, asked_ms: 0, grace_ms: None }),
             ..Leadership::default()
         };
         let members = [(me.clone(), member)].into();

@@ -128,7 +128,7 @@ impl ShutdownHandler {
         let address = state.members.get(&to).map_or("", |m| m.addresses.peers.as_str());
         if timeout(CALL_LIMIT, self.stays(address)).await.unwrap_or(false) {
             tracing::info!("the primary is being stopped: switching over to {to}");
-            self.submit(Change::Switchover { to: Some(to), at_ms: None }).await;
+            self.submit(Change::Switchover { to: Some(to), at_ms: None, grace_ms: None }).await;
         } else {
             tracing::info!("skipping switchover to {to}: that member is stopping or unreachable");
         }

@@ -68,6 +68,7 @@ pub(crate) async fn to_peers(
             | MessageKind::Drained
             | MessageKind::LeaseAsk
             | MessageKind::Lease
+            | MessageKind::Relay
             | MessageKind::Presence => {}
         }
     }

@@ -67,8 +67,9 @@ pub async fn prepare(
         let why = "[restore] was added after this host began an empty cluster; remove the section, or empty data_dir on every seed";
         return Err(Error::FirstStart(why.into()));
     }
+    let for_database = host_config::FirstStart { trusted_proxies: Vec::new(), ..section.clone() };
     // A declared restore has applied the section already.
-    if section.is_default() || config.restore.is_some() || !makes_cluster(config) {
+    if for_database.is_default() || config.restore.is_some() || !makes_cluster(config) {
         return Ok(options);
     }
     if !creates_database(config) {

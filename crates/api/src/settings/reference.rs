@@ -34,6 +34,8 @@ a value in the column \"At 5000\". `timing=wide-area` selects the preset for \
 fn applies(key: &str) -> &'static str {
     match key {
         "durability" | "acks" | "across_zones" => "at once, if the required standbys are streaming",
+        "switchover_grace_ms" => "at the next switchover",
+        "trusted_proxies" => "at once",
         "hba" | "ident" => "at once, to new connections",
         "promotion" => "at the next promotion",
         "clone_rate_mb" => "at the next base backup",

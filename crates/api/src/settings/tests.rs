@@ -36,12 +36,15 @@ fn settings_are_set_by_name_and_unset_by_nothing() {
         ("durability", "async"),
         ("across_zones", "on"),
         ("clone_rate_mb", "7"),
+        ("switchover_grace_ms", "5s"),
+        ("trusted_proxies", "app1, app2"),
         ("timing", "wide-area"),
     ];
     for (name, value) in pairs {
         set(&mut s, name, value).unwrap();
     }
     assert_eq!((s.parameters["work_mem"].as_str(), s.acks, s.timing.shrink_ms), ("8MB", 2, 5000));
+    assert!(s.switchover_grace_ms == 5000 && s.trusted_proxies == ["app1", "app2"]);
     assert!(s.across_zones && s.durability == Durability::Async);
     for (name, _) in pairs {
         set(&mut s, name, "").unwrap();

@@ -185,15 +185,15 @@ fn show(now: &SettingsDocument) {
 
 /// An agent of an older version would silently drop the settings that it does not know.
 fn check_level(now: &SettingsDocument, wanted: &Settings) -> Result<()> {
-    match wanted.level().filter(|level| *level > now.level) {
-        Some(level @ cluster::backup::BACKUP_LEVEL) => bail!(
-            "TAN0130: backup settings require compatibility level {level}, which the cluster reaches when every member runs this version. Nothing was changed"
-        ),
-        Some(level) => bail!(
-            "TAN0130: proxy settings, turning off the catch-all, and '@' at the start of a word in a rule require compatibility level {level}, which the cluster reaches when every member runs this version. Nothing was changed"
-        ),
-        None => Ok(()),
-    }
+    let Some(level) = wanted.level().filter(|level| *level > now.level) else { return Ok(()) };
+    let what = match level {
+        cluster::policy::SESSION_LEVEL => "switchover_grace_ms and trusted_proxies",
+        cluster::backup::BACKUP_LEVEL => "backup settings",
+        _ => "proxy settings, turning off the catch-all, and '@' at the start of a word in a rule",
+    };
+    bail!(
+        "TAN0130: {what} require compatibility level {level}, which the cluster reaches when every member runs this version. Nothing was changed"
+    )
 }
 
 async fn put(

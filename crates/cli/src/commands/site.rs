@@ -214,7 +214,7 @@ async fn lead(client: &Client, before: &Status, second: &[MemberStatus]) -> Resu
         return Ok(CommandOutcome { said, term: before.term, dry_run: false, changed: false });
     }
     let leader = NodeId::new(&acknowledges(client, second).await?)?;
-    let body = SwitchoverBody { to: Some(leader.clone()), at_ms: None, dry_run: false };
+    let body = SwitchoverBody { to: Some(leader.clone()), ..SwitchoverBody::default() };
     client.call(endpoints::switchover(&body)).await?;
     wait_for_leader(client, before, LeaderChange::Switchover, Some(&leader)).await
 }

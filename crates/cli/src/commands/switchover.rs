@@ -7,7 +7,7 @@ use api::endpoints;
 use api::requests::{CommandOutcome, SwitchoverBody};
 use cluster::NodeId;
 
-use crate::args::WhenArgs;
+use crate::args::{WhenArgs, duration_ms};
 use crate::globals::Globals;
 use crate::leader_change::{LeaderChange, wait_for_leader};
 use crate::output::print_done;
@@ -19,6 +19,9 @@ pub struct Args {
     to: Option<NodeId>,
     #[command(flatten)]
     when: WhenArgs,
+    /// Time that open transactions get to finish, such as 5s [default: the setting switchover_grace_ms].
+    #[arg(long, value_name = "DURATION", value_parser = grace_ms)]
+    grace: Option<u64>,
     /// Cancel the scheduled switchover.
     #[arg(long)]
     cancel: bool,
@@ -36,7 +39,12 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         return print_done(&client.call(endpoints::cancel_switchover().idempotent()).await?, globals.json);
     }
     let before = client.current_status().await?;
-    let body = SwitchoverBody { to: args.to.clone(), at_ms: args.when.at, dry_run: args.dry_run };
+    let body = SwitchoverBody {
+        to: args.to.clone(),
+        at_ms: args.when.at,
+        grace_ms: args.grace,
+        dry_run: args.dry_run,
+    };
     let done = client.call(endpoints::switchover(&body).idempotent()).await?;
     // The same switchover may already be in progress, and is then waited for.
     let is_primary =
@@ -46,4 +54,8 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     }
     let completed = wait_for_leader(client, &before, LeaderChange::Switchover, args.to.as_ref()).await?;
     print_done(&CommandOutcome { changed: done.changed, ..completed }, globals.json)
+}
+
+fn grace_ms(text: &str) -> Result<u64, String> {
+    Ok(cluster::policy::check_grace(duration_ms(text)?)?)
 }

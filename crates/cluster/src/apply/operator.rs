@@ -21,6 +21,7 @@ pub(super) fn switchover(
     c: &Command,
     to: Option<&NodeId>,
     at_ms: Option<u64>,
+    grace_ms: Option<u64>,
 ) -> Result<()> {
     if s.ctl.phase != Phase::Open {
         return Err(CommandRefusal::WrongPhase { term: s.ctl.term, phase: s.ctl.phase });
@@ -32,7 +33,7 @@ pub(super) fn switchover(
         Some(node) => check_successor(s, node)?,
         None => check_any_successor(s)?,
     }
-    s.ctl.target = Some(Switchover { to: to.cloned(), at_ms, asked_ms: c.at_ms });
+    s.ctl.target = Some(Switchover { to: to.cloned(), at_ms, asked_ms: c.at_ms, grace_ms });
     s.note(c, Reason::SwitchoverAsked { to: to.cloned(), at_ms });
     Ok(())
 }

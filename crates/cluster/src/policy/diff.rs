@@ -38,6 +38,12 @@ impl Settings {
         tell("promotion", self.promotion.to_string(), new.promotion.to_string());
         tell("across_zones", self.across_zones.to_string(), new.across_zones.to_string());
         tell("clone_rate_mb", self.clone_rate_mb.to_string(), new.clone_rate_mb.to_string());
+        tell(
+            "switchover_grace_ms",
+            self.switchover_grace_ms.to_string(),
+            new.switchover_grace_ms.to_string(),
+        );
+        tell("trusted_proxies", format!("{:?}", self.trusted_proxies), format!("{:?}", new.trusted_proxies));
         for ((name, old), (_, new)) in self.timing.named().into_iter().zip(new.timing.named()) {
             tell(name, format!("{old} ms"), format!("{new} ms"));
         }

@@ -2,7 +2,7 @@
 //!
 //! The patterns name every field and value, so that a new one does not compile until it has a level.
 
-use super::{Durability, Promotion, Settings, Timing, has_catch_all};
+use super::{Durability, GRACE_DEFAULT_MS, Promotion, SESSION_LEVEL, Settings, Timing, has_catch_all};
 use crate::backup::{BACKUP_LEVEL, BackupSettings};
 
 /// The compatibility level from which `Settings::proxy` and `CATCH_ALL_OFF` may be set.
@@ -20,6 +20,8 @@ impl Settings {
             parameters: _,
             across_zones: _,
             clone_rate_mb: _,
+            switchover_grace_ms,
+            trusted_proxies,
             timing,
             hba,
             ident,
@@ -55,6 +57,9 @@ impl Settings {
             verify_dir: _,
             processes: _,
         } = backup;
+        if *switchover_grace_ms != GRACE_DEFAULT_MS || !trusted_proxies.is_empty() {
+            return Some(SESSION_LEVEL);
+        }
         if *backup != BackupSettings::default() {
             return Some(BACKUP_LEVEL);
         }

@@ -72,7 +72,7 @@ fn move_away(view: &View<'_>, plan: &ScheduledTask) -> Option<Result<Change, For
         return Some(Err(slot.unwrap_or_else(|| CommandRefusal::LeaderStays(view.me.node.clone())).into()));
     }
     let free = view.state.ctl.target.is_none() && switchover::has_ready(view);
-    free.then_some(Ok(Change::Switchover { to: None, at_ms: None }))
+    free.then_some(Ok(Change::Switchover { to: None, at_ms: None, grace_ms: None }))
 }
 
 /// What everybody said, ourselves included, and how long ago.

@@ -111,7 +111,11 @@ pub fn lead(view: &View<'_>) -> Option<Change> {
         || !has_successors(view.state, next)
         || switchover::lost_slot(view, None).is_some();
     let to = in_place.then(|| next.clone());
-    (in_place || switchover::has_ready(view)).then_some(Change::Switchover { to, at_ms: None })
+    (in_place || switchover::has_ready(view)).then_some(Change::Switchover {
+        to,
+        at_ms: None,
+        grace_ms: None,
+    })
 }
 
 /// Whether anybody else may come to lead at all.

@@ -180,7 +180,7 @@ fn best(snapshot: ClusterSnapshot<'_>, me: &NodeId, candidates: &[MemberId]) -> 
     let mut state = snapshot.state.clone();
     state.ctl.target = None;
     let accepted = |id: &&MemberId| {
-        let change = Change::Switchover { to: Some(id.node.clone()), at_ms: None };
+        let change = Change::Switchover { to: Some(id.node.clone()), at_ms: None, grace_ms: None };
         state.apply(&Command { at_ms: 0, by: me.clone(), change }).is_ok()
     };
     let streaming = candidates.iter().filter(|id| successors.lag_bytes(id).is_some());

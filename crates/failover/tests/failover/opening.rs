@@ -51,7 +51,8 @@ fn an_election_waits_for_a_running_standby_to_acknowledge_in_place_of_the_crashe
 /// What n3 knows after n1 has shut down for a switchover to n2.
 fn handed_over() -> Fixture {
     let mut scene = Fixture::of("n3", 10_000);
-    scene.state.ctl.target = Some(Switchover { to: Some(node("n2")), at_ms: None, asked_ms: 0 });
+    scene.state.ctl.target =
+        Some(Switchover { to: Some(node("n2")), at_ms: None, asked_ms: 0, grace_ms: None });
     let old = &mut report(&mut scene, "n1", ServerState::Down).vows;
     (old.resigned, old.resigned_clean, old.resigned_at) = (Term(1), true, reply().position);
     scene

@@ -78,7 +78,9 @@ impl OperationsFixture {
         let now = Time(Duration::from_secs(self.seconds));
         let step = self.shutdown.step(scene, &node(me), now, self.seconds * 1000);
         match step.clone() {
-            ShutdownStep::SwitchTo(to) => self.apply(Change::Switchover { to: Some(to), at_ms: None }),
+            ShutdownStep::SwitchTo(to) => {
+                self.apply(Change::Switchover { to: Some(to), at_ms: None, grace_ms: None })
+            }
             ShutdownStep::Cancel(why) => self.apply(Change::CancelSwitchover { why }),
             ShutdownStep::Wait | ShutdownStep::Stop(_) => {}
         }
@@ -135,7 +137,7 @@ fn a_stopping_primary_waits_for_a_checkpoint_and_a_recovery_that_advance() {
 #[test]
 fn a_stopping_primary_tries_each_successor_once() {
     let mut cluster = OperationsFixture::new();
-    cluster.apply(Change::Switchover { to: None, at_ms: Some(u64::MAX) });
+    cluster.apply(Change::Switchover { to: None, at_ms: Some(u64::MAX), grace_ms: None });
     assert!(
         matches!(cluster.stop("n1", 1), ShutdownStep::Cancel(_)),
         "one that is scheduled for later gives way"

@@ -45,7 +45,7 @@ fn server<'a>(scene: &'a mut Fixture, name: &str) -> &'a mut ServerReport {
 }
 
 fn hands_over_to(name: Option<&str>) -> Option<Change> {
-    Some(Change::Switchover { to: name.map(node), at_ms: None })
+    Some(Change::Switchover { to: name.map(node), at_ms: None, grace_ms: None })
 }
 
 /// n2 led, went first, and did not start again; n1 was elected for it.
@@ -112,7 +112,7 @@ fn scheduled_operations_do_not_move_the_primary_away_from_a_logical_slot() {
         scene.state.plans.push(ScheduledTask { id: 1, at_ms: 0, task });
         assert_eq!(failover::plans::due(&scene.view()), hands_over_to(None).filter(|_| slots.is_empty()));
         for to in [None, Some(node("n2"))] {
-            scene.state.ctl.target = Some(Switchover { to, at_ms: Some(0), asked_ms: 0 });
+            scene.state.ctl.target = Some(Switchover { to, at_ms: Some(0), asked_ms: 0, grace_ms: None });
             assert_eq!(hand_over(&scene.view()).expect("it is due").waiting.is_none(), slots.is_empty());
         }
     }

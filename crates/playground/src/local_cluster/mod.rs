@@ -212,7 +212,8 @@ impl LocalCluster {
         let store = options.store.as_ref().and_then(|s| own_prefix(s, &dir));
         let plan = Plan { dir, binary, pg_bin, durability, nodes, proxy: Some(proxy), network, store };
         let stage = LocalCluster { plan };
-        stage.plan.provision(owner)?;
+        // The proxy stands in for those of the members. Another binary may be too old for that setting.
+        stage.plan.provision(owner, options.binary.is_none())?;
         stage.sync()?;
         let text = serde_json::to_string_pretty(&stage.plan).unwrap_or_default();
         write(&stage.plan.dir.join("stage.json"), &text, 0o644)?;

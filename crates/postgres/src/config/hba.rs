@@ -14,7 +14,7 @@
 
 mod includes;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use cluster::policy::CATCH_ALL_OFF;
 use itertools::Itertools;
@@ -42,6 +42,13 @@ const TOO_LARGE: &str = "the file is limited to 200 lines of 1000 bytes each";
 const HEADER: &str = "# Written by Tanist: edits are lost.";
 /// Our map of operating-system users.
 const MAP: &str = "tanist";
+/// The source address of the connections that the agent relays for a proxy. PostgreSQL tries only the first matching
+/// rule, so these connections need an address of their own to be asked for a certificate instead of a password.
+pub const RELAY_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 84, 65, 78);
+/// The common name of such a certificate is this prefix, which no member or proxy name can have, and the role.
+pub const RELAY_PREFIX: &str = "relay:";
+/// The user name map for those certificates.
+const RELAY_MAP: &str = "tanist-relay";
 /// Replaces the catch-all. A proxy has applied the rules to its client's address, and proves with a
 /// certificate of the cluster's CA that it is a proxy.
 const PROXIES: &str = "hostssl  all          all  all  scram-sha-256 clientcert=verify-ca # from the proxies";
@@ -112,6 +119,8 @@ impl AuthFileKind {
             Some("references to other files are not supported, because files can differ between members")
         } else if self == Self::Ident && first == MAP {
             Some("map name 'tanist' is reserved; choose another name")
+        } else if self == Self::Ident && first == RELAY_MAP {
+            Some("map name 'tanist-relay' is reserved; choose another name")
         } else {
             None
         }
@@ -264,6 +273,7 @@ pub fn map(local_users: &[String], lines: &[String]) -> String {
     for user in local_users {
         text.push_str(&format!("{MAP}  \"{user}\"  {AGENT}\n{MAP}  \"{user}\"  {SUPERUSER}\n"));
     }
+    text.push_str(&format!("{RELAY_MAP}  /^{RELAY_PREFIX}(.*)$  \\1\n"));
     text.extend(lines.iter().map(|line| format!("{line}\n")));
     text
 }
@@ -279,7 +289,7 @@ pub fn rules(encrypted: bool, local_users_nameless: bool, lines: &[String]) -> S
 pub fn remove_built_in<T>(file: AuthFileKind, lines: &mut Vec<T>, text: impl Fn(&T) -> &str) {
     lines.retain(|line| !text(line).starts_with(HEADER));
     if file == AuthFileKind::Ident {
-        lines.retain(|line| text(line).split_whitespace().next() != Some(MAP));
+        lines.retain(|line| !matches!(text(line).split_whitespace().next(), Some(MAP | RELAY_MAP)));
         return;
     }
     let variants = [(false, false), (false, true), (true, false), (true, true)]
@@ -301,6 +311,14 @@ pub fn remove_built_in<T>(file: AuthFileKind, lines: &mut Vec<T>, text: impl Fn(
 #[must_use]
 pub fn for_version_11(rules: &str) -> String {
     rules.replace(PROXIES, &PROXIES.replace("verify-ca", "1"))
+}
+
+/// The text of either file without its line for relayed connections.
+#[must_use]
+pub fn without_relay(text: &str) -> String {
+    let is_relay =
+        |line: &str| line.split_whitespace().any(|word| word.trim_start_matches("map=") == RELAY_MAP);
+    text.split_inclusive('\n').filter(|line| !is_relay(line)).collect()
 }
 
 /// The same rules in order, in groups with a title.
@@ -328,6 +346,7 @@ pub fn sections(
         // Nobody, until a link is made for a standby cluster.
         format!("{host}  replication,postgres  +{LINKS}  all  {scram}"),
         format!("host     all,replication  {ours},+{LINKS}  all  reject"),
+        format!("hostssl  all          all  {RELAY_ADDRESS}/32  cert map={RELAY_MAP}"),
     ];
     let (own, off) =
         lines.split_at(lines.iter().position(|line| line == CATCH_ALL_OFF).unwrap_or(lines.len()));

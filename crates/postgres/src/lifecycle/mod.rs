@@ -2,6 +2,7 @@
 
 mod follow;
 mod limits;
+mod moving_sessions;
 mod promotion;
 mod start_stop;
 

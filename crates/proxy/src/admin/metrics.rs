@@ -121,7 +121,7 @@ async fn sums(threads: &ReactorMailboxes) -> MetricTotals {
         not_committed: reactor.frontend.counters.settled[1].get(),
         unknown: reactor.frontend.counters.settled[2].get(),
         lease_waits: reactor.frontend.lease.waits.get(),
-        busy: reactor.frontend.busy.get(),
+        busy: reactor.frontend.transactions_on_primary(),
     };
     threads.call_all(here).await.into_iter().sum()
 }

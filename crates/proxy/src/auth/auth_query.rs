@@ -134,7 +134,7 @@ async fn run_auth_query(
         PoolKey { database: plan.database.to_string(), user: plan.user.to_string(), target: request.target };
     let pool = ctx.pool(&key);
     if proof.is_some() {
-        *pool.credential.borrow_mut() = proof;
+        pool.share.credential.lock().value = proof;
     }
     let mut server = pool.get().await.map_err(|error| error.message)?;
     // Dropped, and so closed, if anything goes wrong: nobody else gets it in the middle of an answer.

@@ -1,14 +1,16 @@
-//! What the cluster's servers know of their users, asked of the agents.
+//! Fetches the password verifiers of the cluster's roles from the agents.
 //!
-//! Kept for a short while, so that a password that was changed or withdrawn
-//! counts soon, and a storm of logins is one question.
+//! Each login asks the primary's agent, so that a new password applies at once. Simultaneous logins of a user share one
+//! request. If that agent does not answer promptly, a recent answer is used, or else any agent is asked.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::verifier::VerifierLookup;
+use os::sync::Mutex;
+use peers::VerifierConnection;
+use tokio::time::timeout;
 use wire::scram::Verifier;
 
 use super::password::Secret;
@@ -23,11 +25,20 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Users that are kept at a time.
 const USERS_MAX: usize = 10_000;
 
+/// How long a login waits for the primary's agent, and how long that request may continue.
+const PRIMARY_WAIT: Duration = Duration::from_millis(500);
+const PRIMARY_LIMIT: Duration = Duration::from_secs(2);
+
+/// Each user's verifier, and when its request began.
+type Answers = BTreeMap<String, (Instant, Option<Secret>)>;
+
 #[derive(Clone)]
 pub struct VerifierCache {
     identity: peers::Identity,
     agents: Vec<String>,
-    kept: RefCell<BTreeMap<String, (Instant, Option<Secret>)>>,
+    kept: Arc<Mutex<Answers>>,
+    /// Shared by all threads, because an agent accepts few connections.
+    primary: Arc<tokio::sync::Mutex<VerifierConnection>>,
     /// Of all who wait here one asks again: the agents have an election to see to. Each holds a
     /// reference, by which they are counted.
     turn: Arc<tokio::sync::Mutex<()>>,
@@ -36,7 +47,39 @@ pub struct VerifierCache {
 impl VerifierCache {
     #[must_use]
     pub fn new(identity: peers::Identity, agents: Vec<String>) -> Self {
-        Self { identity, agents, kept: RefCell::default(), turn: Arc::default() }
+        Self { identity, agents, kept: Arc::default(), primary: Arc::default(), turn: Arc::default() }
+    }
+
+    /// A handle with its own limit on waiting logins.
+    #[must_use]
+    pub fn for_thread(&self) -> Self {
+        Self { turn: Arc::default(), ..self.clone() }
+    }
+
+    /// Fetches a user's current verifier from the primary's `agent`, unless that takes too long.
+    pub async fn refresh(&self, user: &str, agent: String) {
+        let arrived = Instant::now();
+        let refresh = async {
+            let mut connection = self.primary.clone().lock_owned().await;
+            if self.kept.lock().get(user).is_some_and(|(asked, _)| *asked >= arrived) {
+                return;
+            }
+            let (cache, user) = (self.for_thread(), user.to_string());
+            // On a slow link, the connection is then ready for the next login.
+            let request = tokio::spawn(async move {
+                let asked = Instant::now();
+                let answer =
+                    timeout(PRIMARY_LIMIT, connection.ask(&cache.identity, &agent, user.clone().into()))
+                        .await;
+                if let Ok(Ok(answer)) = answer
+                    && let Ok(secret) = parse(&agent, &answer)
+                {
+                    cache.keep(&user, asked, secret);
+                }
+            });
+            let _ = request.await;
+        };
+        let _ = timeout(PRIMARY_WAIT, refresh).await;
     }
 
     /// What is known of a user; `None` if there is none who may log in by SCRAM.
@@ -44,7 +87,7 @@ impl VerifierCache {
     /// # Errors
     /// When no agent answers.
     pub async fn get(&self, user: &str) -> Result<Option<Secret>, String> {
-        if let Some((at, secret)) = self.kept.borrow().get(user)
+        if let Some((at, secret)) = self.kept.lock().get(user)
             && at.elapsed() < CACHE_TTL
         {
             return Ok(secret.clone());
@@ -54,10 +97,10 @@ impl VerifierCache {
             .iter()
             .map(|agent| fetch_verifier(self.identity.clone(), agent.clone(), user.to_string()))
             .collect();
+        let asked = Instant::now();
         let answer = first_success(requests).await;
-        let answer = answer.map_err(|why| why.unwrap_or_else(|| "no agent is configured".to_string()))?;
-        let secret = answer.and_then(|text| Verifier::parse(&text).ok()).map(Secret::Scram);
-        self.keep(user, secret.clone());
+        let secret = answer.map_err(|why| why.unwrap_or_else(|| "no agent is configured".to_string()))?;
+        self.keep(user, asked, secret.clone());
         Ok(secret)
     }
 
@@ -88,12 +131,14 @@ impl VerifierCache {
         tokio::time::timeout_at(until, again).await.map_err(|_| why)
     }
 
-    fn keep(&self, user: &str, secret: Option<Secret>) {
-        let mut kept = self.kept.borrow_mut();
+    fn keep(&self, user: &str, asked: Instant, secret: Option<Secret>) {
+        let mut kept = self.kept.lock();
         if kept.len() >= USERS_MAX {
             kept.clear();
         }
-        kept.insert(user.to_string(), (Instant::now(), secret));
+        if kept.get(user).is_none_or(|(other, _)| *other < asked) {
+            kept.insert(user.to_string(), (asked, secret));
+        }
     }
 }
 
@@ -102,10 +147,14 @@ async fn fetch_verifier(
     identity: peers::Identity,
     agent: String,
     user: String,
-) -> Result<Option<String>, String> {
+) -> Result<Option<Secret>, String> {
     let answer = peers::ask_verifier(&identity, &agent, user.into()).await.map_err(|e| e.to_string())?;
-    match VerifierLookup::from_bytes(&answer) {
-        Some(VerifierLookup::Scram(text)) => Ok(Some(text)),
+    parse(&agent, &answer)
+}
+
+fn parse(agent: &str, answer: &[u8]) -> Result<Option<Secret>, String> {
+    match VerifierLookup::from_bytes(answer) {
+        Some(VerifierLookup::Scram(text)) => Ok(Verifier::parse(&text).ok().map(Secret::Scram)),
         Some(VerifierLookup::Nobody) => Ok(None),
         Some(VerifierLookup::NotNow) | None => {
             Err(format!("the agent at {agent} could not query a PostgreSQL server"))

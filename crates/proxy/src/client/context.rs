@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use route::{SendPlans, SessionOptions, StatementCache};
 
@@ -44,8 +45,10 @@ pub struct ClientContext {
     pub statement_cache: RefCell<StatementCache>,
     /// Holds strict reads while no lease covers the term.
     pub lease: LeaseGate,
-    /// Clients with a transaction on the primary.
-    pub busy: Cell<usize>,
+    /// Clients for which a switchover waits.
+    busy: Cell<usize>,
+    /// When the current switchover begins to move the holders of recent locks.
+    pub(super) moves_short_pins_at: Cell<Instant>,
     /// Why this proxy is cut off from the cluster, if it is.
     pub cut_off: Cell<Option<&'static str>>,
     /// Scratch space for the bytes to be sent.
@@ -90,6 +93,7 @@ impl ClientContext {
             statement_cache: RefCell::new(statement_cache),
             lease: LeaseGate::default(),
             busy: Cell::new(0),
+            moves_short_pins_at: Cell::new(Instant::now()),
             cut_off: Cell::new(None),
             out: RefCell::default(),
             forwards: Cell::new(0),
@@ -112,6 +116,27 @@ impl ClientContext {
         if self.busy.get() == 0 && self.pooler.routing.borrow().holding {
             self.report_drained(true);
         }
+    }
+
+    /// Gives recent locks half of a switchover's grace period to be released, and leaves the rest for moving them.
+    pub fn begin_grace(self: &Rc<Self>, grace: Duration) {
+        let (ctx, halfway) = (self.clone(), Instant::now() + grace / 2);
+        self.moves_short_pins_at.set(halfway);
+        tokio::task::spawn_local(async move {
+            tokio::time::sleep_until(halfway.into()).await;
+            ctx.order(ClientSignal::Wake, |client| !client.info.pins.get().is_empty());
+        });
+    }
+
+    /// The number of clients with a transaction on the primary.
+    pub fn transactions_on_primary(&self) -> usize {
+        let (clients, routing) = (self.clients.borrow(), self.pooler.routing.borrow());
+        let servers = self
+            .pooler
+            .servers()
+            .into_iter()
+            .filter(|server| routing.primary_for(server.pool.wants.get()) == Some(&server.address));
+        servers.filter_map(|server| clients.get(&server.client.get())?.info.open_since.get()).count()
     }
 
     /// Reports whether this thread has no transaction on the primary.

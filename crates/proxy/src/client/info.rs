@@ -37,6 +37,8 @@ pub struct ClientInfo {
     pub waits: Cell<Option<Instant>>,
     /// Why it keeps its server.
     pub pins: Cell<Pins>,
+    /// Whether it is pinned only by the lock that its current statement requests.
+    pub awaits_lock: Cell<bool>,
     /// Statements that it has prepared.
     pub prepared: Cell<usize>,
     /// Whether, and what, it replicates.
@@ -68,6 +70,7 @@ impl ClientInfo {
             server: Cell::new(0),
             waits: Cell::new(None),
             pins: Cell::default(),
+            awaits_lock: Cell::new(false),
             prepared: Cell::new(0),
             replication: Cell::new(Replication::Off),
             heartbeats: Cell::new(false),
@@ -93,6 +96,7 @@ impl ClientInfo {
             server.info.requested.set(self.requested.get());
             server.info.prepared.set(server.backend.prepared());
             self.pins.set(session.pins());
+            self.awaits_lock.set(session.awaits_first_lock());
             let since = &server.info.pinned_since;
             since.set((!session.pins().is_empty()).then(|| since.get().unwrap_or(now)));
         }

@@ -26,6 +26,7 @@ use crate::net::origin::Origin;
 use crate::pool::parameter_cache::ServerParameters;
 use crate::pool::{Pool, PoolKey};
 use crate::server::QueryError;
+use crate::server::credential::PoolCredential;
 use crate::topology::routing::RouteRequest;
 
 /// What a client calls itself.
@@ -153,8 +154,11 @@ impl Login<'_> {
         let credential = auth::authenticate(self.auth, socket, request).await?;
         self.ctx.may_enter(database, &user, false)?;
         let pool = self.ctx.pooler.pool(&PoolKey { database: database.to_string(), user, target });
-        if let Some(proof) = forced.or(credential) {
-            *pool.credential.borrow_mut() = Some(proof);
+        let is_verified = forced.is_none()
+            && pool.key.user == request.user
+            && self.auth.uses_cluster_verifier(request.user);
+        if let value @ Some(_) = forced.or(credential) {
+            *pool.share.credential.lock() = PoolCredential { value, is_verified, is_outdated: false };
         }
         Ok(pool)
     }

@@ -15,6 +15,7 @@ impl Client {
     pub(super) fn obey(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
         let _ = self.control.take(ClientSignal::Wake);
         self.unread = true;
+        self.has_tried_move &= self.ctx.pooler.routing.borrow().holding;
         if self.control.take(ClientSignal::End) {
             self.send_diagnostic(cx, &Diagnostic::fatal("57P01", ADMIN_SHUTDOWN_MESSAGE));
             return Err(SessionEnd);

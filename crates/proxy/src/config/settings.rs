@@ -129,7 +129,7 @@ section! {
     pub struct PoolRules: Default {
         /// The pooling mode, which determines when a client releases its server connection.
         mode: PoolMode = PoolMode::Transaction => pgbouncer("pool_mode").pgbouncer_default("session").show().set();
-        /// Maximum number of server connections in a pool.
+        /// Maximum number of server connections in a pool, apart from those of pinned clients in transaction mode.
         size: usize = 20 => pgbouncer("default_pool_size").zero(ZeroMeaning::Unlimited).show().set();
         /// Minimum number of server connections kept open while the pool has a client, up to `size`.
         min_size: usize = 0 => pgbouncer("min_pool_size").show().set();

@@ -31,7 +31,9 @@ impl Pool {
     /// Whether a connection is to be closed as soon as it is free.
     #[inline]
     pub(crate) fn is_unwanted(&self, server: &PooledServer) -> bool {
-        server.info.close_needed.get() || self.is_retired(server)
+        server.info.close_needed.get()
+            || self.is_retired(server)
+            || server.is_relayed && !self.share.credential.lock().is_outdated
     }
 
     /// Whether a connection was opened before the last change to its database or role.

@@ -50,13 +50,14 @@ pub async fn open_with(
     more: &[(&[u8], &[u8])],
 ) -> Result<Box<PooledServer>, ConnectError> {
     let opening = async {
-        let (user, dbname, credential) = (&pool.key.user, &pool.dbname, &pool.credential);
+        let (user, dbname, credential) = (&pool.key.user, &pool.dbname, &pool.share.credential);
         let request = LoginRequest { dialer: &ctx.dialer, user, dbname, credential };
-        let (socket, (reported, key)) = login::negotiate(&request, &address, more).await?;
+        let ((socket, (reported, key)), is_relayed) =
+            login::direct_or_relayed(&request, &address, more).await?;
         let term = ctx.routing.borrow().term;
         let backend = Backend::new(term, reported, ctx.config.pool.prepared_max);
         let conn = ServerConnection::new(socket, backend, address.clone(), key, Instant::now());
-        Ok(PooledServer::new(ctx, conn, slot))
+        Ok(PooledServer::new(ctx, ServerConnection { is_relayed, ..conn }, slot))
     };
     timeout(ctx.config.timeouts.server_connect, opening).await.map_err(|_| timed_out(&address))?
 }

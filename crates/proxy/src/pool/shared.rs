@@ -10,9 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use os::sync::Mutex;
+
 use super::access::AccessCache;
 use super::load::ConnectionDistribution;
 use super::parameter_cache::ParameterCache;
+use crate::server::credential::PoolCredential;
 
 /// How much longer than any of its own somebody on another thread must wait to be served first.
 pub const FAIR_WITHIN: Duration = Duration::from_millis(5);
@@ -27,6 +30,7 @@ pub struct SharedPool {
     pub parameters: ParameterCache,
     /// Whether new clients may log in, and which connections are still current.
     pub(crate) access: AccessCache,
+    pub(crate) credential: Mutex<PoolCredential>,
     /// Where its connections lead.
     pub distribution: ConnectionDistribution,
     size: AtomicUsize,
@@ -70,6 +74,7 @@ impl SharedPool {
         Self {
             parameters: ParameterCache::default(),
             access: AccessCache::default(),
+            credential: Mutex::default(),
             distribution: ConnectionDistribution::default(),
             size: AtomicUsize::new(size.max(1)),
             taken: AtomicUsize::new(0),

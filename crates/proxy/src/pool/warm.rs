@@ -204,7 +204,7 @@ impl Pool {
 
 /// Waits until a server's recovery is over. With the answer it reports, from PostgreSQL 14 on, that
 /// `in_hot_standby` is off.
-async fn leads(server: &mut PooledServer) -> io::Result<()> {
+pub(super) async fn leads(server: &mut PooledServer) -> io::Result<()> {
     loop {
         if let Some(timeline) = server.timeline().await? {
             server.backend.timeline = timeline;
@@ -221,7 +221,7 @@ async fn load_caches(server: &mut PooledServer) -> io::Result<()> {
     Ok(())
 }
 
-async fn open_beside(
+pub(super) async fn open_beside(
     ctx: &Rc<PoolContext>,
     pool: &Rc<Pool>,
     address: &Rc<str>,

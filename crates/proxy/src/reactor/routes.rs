@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use route::merge::MergedRoutes;
 use tokio::time::timeout;
@@ -46,6 +46,9 @@ impl Reactor {
             }
             if old.primary != new.primary && new.primary.is_some() {
                 self.frontend.cut_off.set(None);
+            }
+            if let (None, Some(handover)) = (&old.handover, &new.handover) {
+                self.frontend.begin_grace(Duration::from_millis(handover.grace_ms));
             }
             // Over RDS nothing but our letting go keeps a deposed primary from acknowledging.
             let led_away = old.primary != new.primary && (new.primary.is_some() || self.config.rds.is_some());

@@ -22,8 +22,8 @@ const LOOK: Duration = Duration::from_millis(200);
 const LOOKS_A_SECOND: u32 = 5;
 /// Keeps the message well below the 4 kB that agents accept.
 const GROUPS_MAX: usize = 6;
-/// The time that a switchover gives a transaction to finish.
-const LONG_TRANSACTION: Duration = Duration::from_secs(1);
+/// The time that a switchover gives a transaction by default.
+const LONG_TRANSACTION: Duration = Duration::from_millis(cluster::policy::GRACE_DEFAULT_MS);
 
 /// Tells it until the proxy ends, if there is a cluster to tell. The proxy also begins to follow the
 /// cluster's access rules here, and a member's proxy the cluster's settings.
@@ -63,25 +63,29 @@ async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {
         *(if held { &mut all.held } else { &mut all.waiting }) += number(counts.waiting);
     }
     let mut groups = BTreeMap::<PinnedClients, u64>::new();
-    for (pinned, long_transactions) in reactor.threads.call_all(|reactor| immovable_clients(reactor)).await {
+    for (pinned, long_transactions) in reactor.threads.call_all(|reactor| pinned_clients(reactor)).await {
         all.pinned += number(pinned.len());
+        all.immovable += number(pinned.iter().filter(|client| client.is_immovable()).count());
         all.long_transactions += long_transactions;
         pinned.into_iter().for_each(|group| *groups.entry(group).or_default() += 1);
     }
     all.pins = groups.into_iter().map(|(group, clients)| PinnedClients { clients, ..group }).collect();
-    all.pins.sort_by_key(|group| std::cmp::Reverse(group.clients));
+    all.pins.sort_by_key(|group| std::cmp::Reverse((group.is_immovable(), group.clients)));
     all.pins.truncate(GROUPS_MAX);
     all
 }
 
 /// The pinned clients of one thread, and the number of its other clients with a long transaction on the primary.
-fn immovable_clients(reactor: &Reactor) -> (Vec<PinnedClients>, u64) {
+fn pinned_clients(reactor: &Reactor) -> (Vec<PinnedClients>, u64) {
     let (mut pinned, mut long_transactions) = (Vec::new(), 0);
     let (clients, routing) = (reactor.frontend.clients.borrow(), reactor.pooler.routing.borrow());
     for server in reactor.pooler.servers() {
         let Some(client) = clients.get(&server.client.get()) else { continue };
         let on_primary = routing.primary.as_ref() == Some(&server.address);
-        if let Some(pin) = client.info.pins.get().iter().next() {
+        let is_long = client.info.open_since.get().is_some_and(|since| since.elapsed() >= LONG_TRANSACTION);
+        if let Some(pin) = client.info.pins.get().iter().min_by_key(|pin| pin.is_movable()) {
+            let can_move =
+                on_primary && client.pool.key.target == Target::Primary && reactor.config.rds.is_none();
             pinned.push(PinnedClients {
                 clients: 1,
                 user: printable(&client.pool.key.user),
@@ -89,10 +93,9 @@ fn immovable_clients(reactor: &Reactor) -> (Vec<PinnedClients>, u64) {
                 application: printable(&client.info.application_name),
                 reason: pin.to_string(),
                 on_primary,
+                movable: can_move && pin.is_movable() && (!is_long || client.info.awaits_lock.get()),
             });
-        } else if on_primary
-            && client.info.open_since.get().is_some_and(|since| since.elapsed() >= LONG_TRANSACTION)
-        {
+        } else if on_primary && is_long {
             long_transactions += 1;
         }
     }

@@ -13,6 +13,18 @@ pub enum ServerCredential {
     Md5(String),
 }
 
+/// The credential of a pool, which the last client to log in has supplied.
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("PoolCredential")]
+pub struct PoolCredential {
+    pub value: Option<ServerCredential>,
+    /// The client proved it against the cluster's verifier for the pool's own user. Only then does a rejection mean that
+    /// the password has changed, which permits a relayed login.
+    pub is_verified: bool,
+    /// A server has rejected it, and a relayed login has succeeded.
+    pub is_outdated: bool,
+}
+
 impl ServerCredential {
     /// For a server that asks for SCRAM.
     #[must_use]

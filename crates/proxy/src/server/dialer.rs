@@ -4,11 +4,13 @@ use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rds::tls::host_and_port;
-use route::merge::MergedRoutes;
+use route::merge::{MergedRoutes, ROUTES_AGE_MAX};
 use rustls::pki_types::ServerName;
 use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::tls::{Connector, request_tls};
@@ -17,11 +19,16 @@ use crate::config::types::SslMode;
 use crate::net::liveness;
 use crate::net::stream::{self, Stream};
 
+/// Between two requests for a relayed connection.
+const RELAY_RETRY: Duration = Duration::from_millis(100);
+
 /// What one thread needs to connect to servers.
 pub struct Dialer {
     pub config: Rc<LiveConfig>,
     /// TLS to the servers of a cluster or of RDS.
     pub cluster_tls: Option<TlsConnector>,
+    /// The proxy's certificate for the agents; `None` without a cluster.
+    pub identity: Option<peers::Identity>,
     /// TLS to other servers, as it was last loaded.
     pub fixed_tls: RefCell<Option<Connector>>,
     /// The agents' view of the cluster, which has each server's zone.
@@ -32,6 +39,31 @@ impl Dialer {
     /// Whether `[server_tls]` is in effect.
     pub fn has_fixed_tls(&self) -> bool {
         self.fixed_tls.borrow().is_some()
+    }
+
+    /// The address of a server's agent, if that agent is reachable.
+    pub fn agent_of(&self, server: &str) -> Option<String> {
+        let routes = self.routes.as_ref()?.borrow();
+        let member = routes.members.iter().find(|member| member.postgres == server)?;
+        (*routes.heard.get(&member.name)? <= ROUTES_AGE_MAX).then(|| member.agent.clone())
+    }
+
+    /// Connects to a server through its agent, which authenticates `user` there. Waits for an agent that is restarting.
+    pub async fn relay(&self, server: &str, user: &str) -> Result<Stream, String> {
+        let attempts = async {
+            loop {
+                if let Some((identity, agent)) = self.identity.as_ref().zip(self.agent_of(server))
+                    && let Ok(answer) = peers::relay::request(identity, &agent, user).await
+                {
+                    return answer;
+                }
+                sleep(RELAY_RETRY).await;
+            }
+        };
+        let stream = timeout(self.config.timeouts.server_connect.mul_f32(0.8), attempts).await;
+        let stream = stream.map_err(|_| "it is unreachable or runs an older version")??;
+        liveness::keep_alive(stream.get_ref().0).map_err(|why| why.to_string())?;
+        Ok(Stream::Connected(Box::new(stream)))
     }
 
     /// Connects to a server. Outside a cluster, TLS is requested only if `with_tls` is set.

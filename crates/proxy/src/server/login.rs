@@ -4,13 +4,14 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 
+use os::sync::Mutex;
 use wire::back::{self, Authentication};
 use wire::front;
 use wire::scram::client::{Binding, Client, Credential};
 use wire::scram::{Mechanism, Nonce};
 use wire::start::{Version, request};
 
-use super::credential::ServerCredential;
+use super::credential::{PoolCredential, ServerCredential};
 use super::dialer::Dialer;
 use super::{ConnectError, QueryError, rds_iam, tls};
 use crate::config::types::SslMode;
@@ -24,7 +25,7 @@ pub struct LoginRequest<'a> {
     pub dialer: &'a Dialer,
     pub user: &'a str,
     pub dbname: &'a RefCell<String>,
-    pub credential: &'a RefCell<Option<ServerCredential>>,
+    pub credential: &'a Mutex<PoolCredential>,
 }
 
 /// The refusal for a network error.
@@ -32,9 +33,40 @@ pub fn unreachable_at(address: &str, why: &io::Error) -> ConnectError {
     ConnectError::for_now("08006", format!("could not connect to the server at {address}: {why}"))
 }
 
+/// Logs in with the pool's credential or, if the password has changed since, through the server's agent. Also returns
+/// whether the connection is relayed.
+pub async fn direct_or_relayed(
+    request: &LoginRequest<'_>,
+    address: &str,
+    more: &[(&[u8], &[u8])],
+) -> Result<((BufferedSocket, StartupResponse), bool), ConnectError> {
+    let tried = request.credential.lock().clone();
+    // Repeated failures would fill the server's log, and some extensions would lock the role.
+    if !tried.is_outdated {
+        match negotiate(request, address, more).await {
+            Err(error) if error.code == "28P01" && tried.is_verified => {}
+            result => return result.map(|opened| (opened, false)),
+        }
+    }
+    let stream = request.dialer.relay(address, request.user).await.map_err(|why| {
+        request.credential.lock().is_outdated = false;
+        let message = format!(
+            "TAN0850: the password of user \"{}\" has changed or expired, and the server's agent did not relay the connection: {why}",
+            request.user
+        );
+        // If the server itself is down, the next attempt finds that out.
+        ConnectError { ends: !tried.is_outdated, ..ConnectError::fatal("28P01", message) }
+    })?;
+    let mut socket = BufferedSocket::new(stream);
+    let response = log_in(&mut socket, request, address, more).await?;
+    let mut current = request.credential.lock();
+    current.is_outdated |= current.value == tried.value;
+    Ok(((socket, response), true))
+}
+
 /// Connects and logs in. As in libpq, the SSL modes `allow` and `prefer` make a second attempt, with or without TLS,
 /// if the server rejects the first.
-pub async fn negotiate(
+async fn negotiate(
     request: &LoginRequest<'_>,
     address: &str,
     more: &[(&[u8], &[u8])],
@@ -127,7 +159,7 @@ async fn authenticate(
     address: &str,
 ) -> Result<(), ConnectError> {
     let broken = |e: io::Error| unreachable_at(address, &e);
-    let credential = request.credential.borrow().clone();
+    let credential = request.credential.lock().value.clone();
     let user = request.user.as_bytes();
     let password = match Authentication::read(body) {
         Some(Authentication::Ok) => return Ok(()),

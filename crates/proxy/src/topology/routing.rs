@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Instant;
 
-use api::routes::{RouteMember, RouteRole, TermOpening};
+use api::routes::{Handover, RouteMember, RouteRole, TermOpening};
 use cluster::state::Phase;
 use route::merge::MergedRoutes;
 
@@ -76,6 +76,8 @@ pub struct Routing {
     pub primary: Option<Rc<str>>,
     /// New transactions wait: the leader is about to hand over.
     pub holding: bool,
+    /// Set while sessions can be moved to the next primary.
+    pub handover: Option<Handover>,
     /// Who may be read from, for each limit of lag that some pool has.
     pub readers: BTreeMap<u64, ReadCandidates>,
     /// Who may lead next: standbys that stream from the leader.
@@ -151,6 +153,7 @@ impl Routing {
             term: merged.term,
             primary: leader.map(|(_, address)| address),
             holding: merged.handing_over,
+            handover: merged.handover.clone(),
             readers: readers(&readable, policy, merged.handing_over),
             standbys: reached
                 .iter()

@@ -110,6 +110,7 @@ impl MockAgents {
         let all = speakers.map(|agent| {
             let mut routes = Routes {
                 has_quorum: None,
+                handover: None,
                 cluster: "shop".to_string(),
                 from: node(agent.name),
                 term,

@@ -226,7 +226,9 @@ impl Session {
 
     /// A request begins: one that begins when nothing is owed may be run again.
     pub(super) fn begin_request(&mut self) {
+        self.began_unpinned &= self.pipeline.is_open();
         if !self.is_busy() {
+            self.began_unpinned = self.pins.is_empty();
             self.pipeline.restart();
             self.retry.begin(self.options.rides && self.transaction == TransactionStatus::Idle);
             if self.transaction == TransactionStatus::Idle {
@@ -242,6 +244,7 @@ impl Session {
     /// The first request of the client's that is owed has its answer.
     pub(super) fn request_over(&mut self) {
         self.counts.answers = self.counts.answers.wrapping_add(1);
+        self.began_unpinned = false;
         self.retry.complete_first();
         self.pipeline.end_answer();
     }

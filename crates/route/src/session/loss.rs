@@ -116,6 +116,11 @@ impl Session {
             // It has set something, and was told so, and nobody can say what any more.
             self.pins.add(Pin::Settings);
         }
+        if self.options.rides && self.can_repeat_lock_request() && self.aborted_before_commit(fatal_body) {
+            // The client holds nothing yet. It may wait for the lock through any number of switchovers.
+            self.pins.remove(Pin::AdvisoryLock);
+            return self.retry_all();
+        }
         if let Some(error) = self.fatal_error(fatal_body) {
             let answer = self.take_interrupted_answer();
             out.to_client.make(|to| to.extend_from_slice(&[answer, error].concat()));
@@ -154,12 +159,7 @@ impl Session {
             CommitOutcome::Committed if self.can_answer_success() => {
                 return self.first_is_over(&requests, LossReply::Done, !sets, out);
             }
-            CommitOutcome::NotCommitted if retry => {
-                self.undo_all();
-                self.statements.undo_renames(&mut self.retry);
-                self.reset_after_loss();
-                return LossAction::Again;
-            }
+            CommitOutcome::NotCommitted if retry => return self.retry_all(),
             // What was to be rolled back is.
             CommitOutcome::NotCommitted if first.ends == TransactionEnd::Rollback => {
                 self.answer_lost(&requests, LossReply::Done, out)
@@ -176,6 +176,18 @@ impl Session {
             }
         }
         LossAction::Goes
+    }
+
+    /// Whether a request for a first lock is buffered, and leaves nothing behind if it is aborted.
+    pub(super) fn can_repeat_lock_request(&self) -> bool {
+        self.awaits_first_lock() && self.replay().is_all_or_nothing()
+    }
+
+    fn retry_all(&mut self) -> LossAction {
+        self.undo_all();
+        self.statements.undo_renames(&mut self.retry);
+        self.reset_after_loss();
+        LossAction::Again
     }
 
     /// The first request has succeeded, or is told so; the client stays unless it was told what is not known.

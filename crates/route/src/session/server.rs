@@ -124,7 +124,11 @@ impl Session {
         let single = self.transaction == TransactionStatus::Idle
             && !self.commit.is_wrapped()
             && !self.commit.awaits_proof();
-        let reads = || self.commit.is_standby_read() || self.replay().first_only_reads();
+        let reads = || {
+            self.commit.is_standby_read()
+                || self.replay().first_only_reads()
+                || self.can_repeat_lock_request()
+        };
         self.options.rides && single && self.is_busy() && !self.retry.first().is_empty() && reads()
     }
 

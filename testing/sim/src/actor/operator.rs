@@ -127,7 +127,7 @@ fn switchover(world: &mut World, at: HostIndex, to: Option<NodeId>) -> PrecheckR
     let by = world.hosts[at].name.clone();
     let found = forecast::switchover(scene, &by, to.as_ref()).map_err(|e| (e.code(), e.to_string()))?;
     world.said = format!("to {found}");
-    Ok(Change::Switchover { to, at_ms: None })
+    Ok(Change::Switchover { to, at_ms: None, grace_ms: None })
 }
 
 /// Of a leader it is planned for now: another takes over first.

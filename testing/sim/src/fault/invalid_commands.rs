@@ -174,7 +174,7 @@ fn members(s: &ClusterState, all: &mut Vec<Request>) {
         (None, join(nobody())),
         (None, Change::Reincarnate { member: stale.clone() }),
         (None, Change::SetMemberState { member: stale, state, attached, rebuilt: None }),
-        (None, Change::Switchover { to: Some(nobody()), at_ms: None }),
+        (None, Change::Switchover { to: Some(nobody()), at_ms: None, grace_ms: None }),
         (None, Change::Maintain { node: nobody(), on: true }),
         (None, Change::Unplan { id: u64::MAX, outcome: None }),
         (
@@ -195,23 +195,23 @@ fn members(s: &ClusterState, all: &mut Vec<Request>) {
         }
         if m.kind == Kind::Witness {
             all.push((None, Change::Reinit { node: node.clone() }));
-            all.push((None, Change::Switchover { to: Some(node.clone()), at_ms: None }));
+            all.push((None, Change::Switchover { to: Some(node.clone()), at_ms: None, grace_ms: None }));
         }
         let leads = s.is_led_by(node);
         if matches!(m.state, MemberState::Quarantined { .. }) {
-            all.push((None, Change::Switchover { to: Some(node.clone()), at_ms: None }));
+            all.push((None, Change::Switchover { to: Some(node.clone()), at_ms: None, grace_ms: None }));
         }
         if leads && !m.maintenance {
             all.push((None, Change::Maintain { node: node.clone(), on: true }));
         }
         if leads && s.ctl.phase == Phase::Open && s.next_restart() != Some(node) {
-            all.push((None, Change::Switchover { to: Some(node.clone()), at_ms: None }));
+            all.push((None, Change::Switchover { to: Some(node.clone()), at_ms: None, grace_ms: None }));
         }
     }
     let leads = |n: &NodeId| s.is_led_by(n);
     let restarts = s.next_restart().is_some_and(leads);
     if !restarts && !s.members.iter().any(|(n, m)| m.is_data_voter() && !leads(n)) {
-        all.push((None, Change::Switchover { to: None, at_ms: None }));
+        all.push((None, Change::Switchover { to: None, at_ms: None, grace_ms: None }));
     }
     let mut shorter = s.settings.clone();
     shorter.timing.async_wait_ms -= 1;

@@ -60,12 +60,9 @@ pub(in crate::http) async fn patch(State(api): State<ApiState>, bytes: Bytes) ->
 /// The same, and all that it does not name is as usual.
 pub(in crate::http) async fn put(State(api): State<ApiState>, bytes: Bytes) -> HttpResult {
     let state = api.store.state();
-    let now = state.settings.clone();
-    // Patroni has nothing that stands for these.
-    let (timing, across_zones, clone_rate_mb) = (now.timing, now.across_zones, now.clone_rate_mb);
-    let (promotion, proxy, backup) = (now.promotion, now.proxy, now.backup);
-    let kept =
-        Settings { timing, across_zones, clone_rate_mb, promotion, proxy, backup, ..Settings::default() };
+    // Patroni has no equivalent of the other settings.
+    let Settings { durability, acks, parameters, hba, ident, .. } = Settings::default();
+    let kept = Settings { durability, acks, parameters, hba, ident, ..state.settings.clone() };
     take(api, &bytes, &state, kept).await
 }
 

@@ -165,7 +165,7 @@ pub(crate) async fn proxy_certificate(
     let issued = signer.issue_to_proxy(&name).map_err(failed)?;
     let state = api.shared.state();
     let agents = state.members.values().filter(|m| m.has_membership()).map(|m| m.addresses.peers.clone());
-    let server_tls = api.dispatcher.local.pg.config().tls.is_some();
+    let server_tls = api.dispatcher.local.pg.config().listens_beyond_loopback();
     tracing::info!(proxy = %Principal::Proxy(name), "issued a proxy certificate");
     let (certificate, key, authorities) = (issued.certificate, issued.key, all.certificates());
     let rds_ca = state.rds.as_ref().map(|fleet| fleet.policy.ca_file.clone());

@@ -96,12 +96,18 @@ pub(crate) async fn set_settings(
     })?;
     settings.parameters =
         settings.parameters.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
-    // A client that does not know the proxy or backup settings must not clear them.
+    // A client that does not know the newer settings must not clear them.
     if sent["settings"].get("proxy").is_none() {
         settings.proxy = state.settings.proxy.clone();
     }
     if sent["settings"].get("backup").is_none() {
         settings.backup = state.settings.backup.clone();
+    }
+    if sent["settings"].get("switchover_grace_ms").is_none() {
+        settings.switchover_grace_ms = state.settings.switchover_grace_ms;
+    }
+    if sent["settings"].get("trusted_proxies").is_none() {
+        settings.trusted_proxies.clone_from(&state.settings.trusted_proxies);
     }
     // Settings that were filled in from this agent's state must not overwrite a concurrent change.
     let from = asked.from.or(asked.settings.is_none().then_some(state.settings_since));

@@ -113,7 +113,8 @@ fn describe(
     }
     let local = &api.dispatcher.local;
     let trusted = local.site().dir.secrets().join(server_tls::TRUSTED);
-    let authority = local.pg.config().tls.map(|_| std::fs::read_to_string(trusted)).transpose();
+    let authority =
+        local.pg.config().listens_beyond_loopback().then(|| std::fs::read_to_string(trusted)).transpose();
     let source = Source {
         cluster: state.cluster.clone(),
         sysid: state.sysid,

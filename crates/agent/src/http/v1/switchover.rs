@@ -5,6 +5,7 @@ use api::requests::{CommandOutcome, FailoverBody, SwitchoverBody};
 use cluster::Term;
 use cluster::command::{Change, Command};
 use cluster::goal::Goal;
+use cluster::policy::check_grace;
 use cluster::rds::Observers;
 use failover::forecast::{self, FailoverRequest};
 
@@ -14,13 +15,14 @@ use crate::dispatch::fan_out;
 use crate::http::ApiState;
 use crate::http::idempotent::ensure;
 use crate::http::reply::{
-    CommandResult, HttpResult, Request, SEE_STATUS, conflict, done, forecast_refusal, require_membership,
-    submit,
+    CommandResult, HttpResult, Request, SEE_STATUS, bad_request, conflict, done, forecast_refusal,
+    require_membership, submit,
 };
 
 pub(crate) async fn switchover(api: ApiState, request: Request<SwitchoverBody>) -> CommandResult {
     require_membership(&api)?;
     let asked = request.body()?;
+    asked.grace_ms.map(check_grace).transpose().map_err(|why| bad_request(why, "Nothing was changed"))?;
     let status = api.shared.status(&api.shared.aged());
     let is_writable = status.has_open_primary();
     let goal = Goal::Switchover { to: asked.to.as_ref(), at_ms: asked.at_ms, is_writable };
@@ -29,6 +31,11 @@ pub(crate) async fn switchover(api: ApiState, request: Request<SwitchoverBody>) 
         if asked.dry_run {
             let except = unlogged_rows(&api).await.map(|rows| format!(", except {rows}")).unwrap_or_default();
             let mut said = format!("A switchover to {whom} would lose no acknowledged commits{except}");
+            let moved: Vec<String> =
+                status.proxies.iter().filter_map(ProxyStatus::moved_by_switchover).collect();
+            if !moved.is_empty() {
+                said += &format!(". These clients would move to the new primary: {}", moved.join(", "));
+            }
             let interrupted: Vec<String> =
                 status.proxies.iter().filter_map(ProxyStatus::interrupted_by_switchover).collect();
             if !interrupted.is_empty() {
@@ -39,12 +46,15 @@ pub(crate) async fn switchover(api: ApiState, request: Request<SwitchoverBody>) 
             }
             return Ok(done(&api.shared.snapshot().state, said, true));
         }
-        let change = Change::Switchover { to: asked.to.clone(), at_ms: asked.at_ms };
-        let state = submit(&api, change).await?;
+        let state = submit(&api, change(&asked)).await?;
         let when = if asked.at_ms.is_some() { "scheduled" } else { "in progress" };
         Ok(done(&state, format!("switchover to {whom} is {when}"), false))
     };
     Ok(CommandOutcome { dry_run: asked.dry_run, ..ensure(&api, &request.head, goal, apply).await? })
+}
+
+fn change(asked: &SwitchoverBody) -> Change {
+    Change::Switchover { to: asked.to.clone(), at_ms: asked.at_ms, grace_ms: asked.grace_ms }
 }
 
 /// Refuses at once what would only be called off later, and says to whom it
@@ -54,7 +64,7 @@ async fn forecast_switchover(api: &ApiState, asked: &SwitchoverBody) -> HttpResu
     let snapshot = api.shared.snapshot();
     let me = &api.config.name;
     let judged = if asked.at_ms.is_some_and(|at| at > clock::unix_ms()) {
-        let change = Change::Switchover { to: asked.to.clone(), at_ms: asked.at_ms };
+        let change = change(asked);
         let judged = snapshot.state.apply(&Command { at_ms: clock::unix_ms(), by: me.clone(), change });
         judged
             .map(|_| asked.to.as_ref().map_or("the best available standby".to_string(), ToString::to_string))

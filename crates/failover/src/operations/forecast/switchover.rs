@@ -26,7 +26,7 @@ pub fn switchover(
     by: &NodeId,
     to: Option<&NodeId>,
 ) -> Result<NodeId, CommandRefusal> {
-    let change = Change::Switchover { to: to.cloned(), at_ms: None };
+    let change = Change::Switchover { to: to.cloned(), at_ms: None, grace_ms: None };
     snapshot.state.apply(&Command { at_ms: 0, by: by.clone(), change })?;
     let leader = snapshot.state.ctl.leader.as_ref().filter(|_| snapshot.state.ctl.phase == Phase::Open);
     let said = leader.filter(|l| snapshot.is_reachable(l)).and_then(|l| snapshot.reports.get(&l.node));

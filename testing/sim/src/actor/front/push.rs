@@ -15,8 +15,8 @@ use crate::world::World;
 
 /// Between two words of an agent to which nothing has changed.
 const KEEP_ALIVE: Micros = ms(250);
-/// Longest that a hand-over waits for proxies (`routing::DRAIN_LIMIT`).
-const DRAIN_LIMIT: Micros = ms(1000);
+/// Longest that a hand-over waits for proxies.
+const DRAIN_LIMIT: Micros = ms(cluster::policy::GRACE_DEFAULT_MS);
 
 impl World {
     pub(super) fn keep_alive(&mut self, at: HostIndex) {

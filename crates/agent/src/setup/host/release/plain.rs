@@ -238,7 +238,8 @@ impl UnmanagedServer {
                 );
         }
         for (_, name) in ACCESS {
-            files.push((name, read(&self.home.conf(name))?.replacen(": edits are lost", "", 1)));
+            let text = postgres::config::hba::without_relay(&read(&self.home.conf(name))?);
+            files.push((name, text.replacen(": edits are lost", "", 1)));
         }
         if let Some(instance) = &self.instance {
             settings.extend(ACCESS.map(|(setting, name)| (setting.to_string(), at(name))));

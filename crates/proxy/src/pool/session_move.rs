@@ -1,0 +1,172 @@
+//! Replaces the connection of a listener or lock holder with one to the next primary, during a switchover.
+//!
+//! | When | Old connection | New connection |
+//! |---|---|---|
+//! | clients are held | is marked; its state is read | takes the locks; is marked if it will listen |
+//! | the primary is quiesced | receives the last notifications; is unmarked | |
+//! | the target is promoted | | listens; checks that nothing was missed; is unmarked |
+//! | the new term is open | | goes to the client |
+//!
+//! The agents wait for the marks, and [`route::movable`] has the queries.
+
+use std::cell::Cell;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use route::movable::{self, MovableState};
+use tokio::time::{sleep, timeout};
+
+use super::context::PoolContext;
+use super::load::LoadGuard;
+use super::pooled::PooledServer;
+use super::warm;
+use crate::topology::routing::Routing;
+
+/// Between two attempts to get a turn for the login.
+const LOGIN_POLL: Duration = Duration::from_millis(5);
+const OTHER_PRIMARY: &str = "another server was promoted";
+
+pub struct SessionMove {
+    pub ctx: Rc<PoolContext>,
+    pub old: Box<PooledServer>,
+    pub target: Rc<str>,
+    /// Set once the primary may be quiesced.
+    pub is_prepared: Rc<Cell<bool>>,
+}
+
+impl SessionMove {
+    /// Returns the client's connection, with the notifications that it is owed. That is the old one if the session
+    /// could not be moved or the switchover was canceled. After an error, the client must be disconnected.
+    pub async fn run(mut self) -> (Box<PooledServer>, io::Result<()>) {
+        self.old.notifications = Some(Vec::new());
+        let (ctx, term) = (self.ctx.clone(), self.old.backend.term);
+        let (source, target) = (self.old.address.clone(), self.target.clone());
+        let is_overtaken = |routing: &Routing| {
+            let primary = routing.primary.as_ref().or(routing.elected.as_ref());
+            let expected = if routing.term == term { &source } else { &target };
+            routing.term > term + 1 || primary.is_some_and(|primary| primary != expected)
+        };
+        let result = tokio::select! {
+            biased;
+            () = until(&ctx, is_overtaken) => Err(io::Error::other(OTHER_PRIMARY)),
+            result = timeout(ctx.config.hold.timeout, self.steps()) => result.unwrap_or_else(|late| Err(late.into())),
+        };
+        match result {
+            Ok(Some(new)) => (self.adopt(new), Ok(())),
+            other => (self.old, other.map(drop)),
+        }
+    }
+
+    async fn steps(&mut self) -> io::Result<Option<Box<PooledServer>>> {
+        let (ctx, term) = (self.ctx.clone(), self.old.backend.term);
+        // A lock holder must not outlive its term while it waits for a former primary that is unreachable.
+        let left = tokio::select! {
+            biased;
+            left = self.leave() => left?,
+            () = until(&ctx, |routing| routing.term != term) => return Err(io::Error::other("the primary did not answer in time")),
+        };
+        let Some((mut new, state, snapshot)) = left else { return Ok(None) };
+        let is_resumed = |routing: &Routing| routing.primary.is_some() && !routing.holding;
+        while_open(&mut new, until(&ctx, |routing| routing.term != term || is_resumed(routing))).await?;
+        if ctx.routing.borrow().term == term {
+            return Ok(None);
+        }
+        if state.listens() {
+            warm::leads(&mut new).await?;
+            let encoding = self.old.backend.reported.get("client_encoding").map_or("UTF8", String::as_str);
+            new.query(&state.listen_query(encoding)).await?;
+            new.backend.settings = encoding_only(encoding);
+            let query = movable::nothing_committed_query(&snapshot);
+            require(&mut new, &query, "a transaction committed while it was not listening").await?;
+            new.query(&movable::mark_query(false)).await?;
+        }
+        while_open(&mut new, until(&ctx, |routing| routing.primary.is_some())).await?;
+        warm::leads(&mut new).await?;
+        Ok(Some(new))
+    }
+
+    /// The steps before the primary shuts down. Returns the new connection, the state and the last snapshot.
+    async fn leave(&mut self) -> io::Result<Option<(Box<PooledServer>, MovableState, String)>> {
+        let Self { ctx, old, target, is_prepared } = self;
+        let rows = super::login_check::query(old, &MovableState::list_query()).await?;
+        let Some(state) = rows.and_then(|rows| MovableState::from_rows(&rows)) else { return Ok(None) };
+        let marked = super::login_check::query(old, &movable::mark_query(true)).await?;
+        if !marked.is_some_and(|rows| movable::all_true(&rows)) {
+            return Ok(None);
+        }
+        let counts = old.query(&state.count_query()).await?;
+        let state = state.with_counts(&counts).ok_or(io::ErrorKind::InvalidData)?;
+        let (pool, generation) = (old.slot.pool.clone(), old.slot.pool.share.access.generation());
+        let prepare = async {
+            while !ctx.may_log_in() {
+                sleep(LOGIN_POLL).await;
+            }
+            let login = ctx.log_in();
+            let mut new = warm::open_beside(ctx, &pool, target, generation)
+                .await
+                .map_err(|e| io::Error::other(e.message))?;
+            drop(login);
+            (new.notifications, new.backend.settings) = (Some(Vec::new()), encoding_only("UTF8"));
+            require(&mut new, &state.lock_query(), "a session on the target holds the same lock").await?;
+            if state.listens() {
+                new.query(&movable::mark_query(true)).await?;
+            }
+            is_prepared.set(true);
+            until(ctx, |routing| routing.handover.as_ref().is_some_and(|handover| handover.quiesced)).await;
+            Ok(new)
+        };
+        let prepared: io::Result<_> = tokio::select! {
+            prepared = while_open(old, prepare) => prepared?,
+            () = until(ctx, |routing| routing.handover.as_ref().is_none_or(|now| *now.target != **target)) => {
+                Err(io::Error::other("the switchover did not wait for it, or was canceled"))
+            }
+        };
+        let Ok(new) = prepared.inspect_err(|why| tracing::warn!(%why, "TAN0849: could not move a session"))
+        else {
+            return old.query(&movable::mark_query(false)).await.map(|_| None);
+        };
+        // The answer also proves that the session kept its locks until the other clients were gone.
+        let snapshot = old.query(&movable::snapshot_query()).await?.into_iter().flatten().flatten().next();
+        // The server sends pending notifications before it reads another query.
+        old.query("").await?;
+        // The shutdown may overtake this answer.
+        let _ = old.query(&movable::mark_query(false)).await;
+        Ok(Some((new, state, snapshot.ok_or(io::ErrorKind::InvalidData)?)))
+    }
+
+    /// Gives the new connection the place of the old one.
+    fn adopt(mut self, mut new: Box<PooledServer>) -> Box<PooledServer> {
+        if let Some(permit) = self.old.slot.shared.take() {
+            new.slot.count(permit);
+        }
+        new.notifications =
+            self.old.notifications.take().zip(new.notifications.take()).map(|(a, b)| [a, b].concat());
+        new.info.pinned_since.set(self.old.info.pinned_since.get());
+        (new.backend.term, new.led, new.in_use) =
+            (self.old.backend.term + 1, true, Some(LoadGuard::of(&new.load)));
+        new
+    }
+}
+
+/// Waits for a state of the routes. It registers no waker, because every change of them wakes the client's task.
+async fn until(ctx: &PoolContext, holds: impl Fn(&Routing) -> bool) {
+    use std::task::Poll::{Pending, Ready};
+    std::future::poll_fn(|_| if holds(&ctx.routing.borrow()) { Ready(()) } else { Pending }).await;
+}
+
+async fn while_open<T>(server: &mut PooledServer, work: impl Future<Output = T>) -> io::Result<T> {
+    tokio::select! {
+        () = server.closed() => Err(io::Error::other("its server connection was lost")),
+        done = work => Ok(done),
+    }
+}
+
+async fn require(server: &mut PooledServer, query: &str, otherwise: &'static str) -> io::Result<()> {
+    if movable::all_true(&server.query(query).await?) { Ok(()) } else { Err(io::Error::other(otherwise)) }
+}
+
+fn encoding_only(encoding: &str) -> Arc<route::Settings> {
+    Arc::new([("client_encoding".to_string(), encoding.to_string())].into())
+}

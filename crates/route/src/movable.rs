@@ -1,0 +1,152 @@
+//! The queries that move a session's channels and advisory locks to the next primary in a switchover.
+//!
+//! Locks are taken on the target while it is still a standby, so no client of the new primary can get them first.
+//! A standby refuses LISTEN, so channels follow after the promotion. NOTIFY assigns a transaction ID; the listener has
+//! therefore missed nothing if no transaction committed between its last query on one server and LISTEN on the other.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use cluster::state::Switchover;
+
+use crate::functions::PREAMBLE;
+use crate::settings::{OWN_TRANSACTION, decode, literal};
+
+/// A session with more channels and locks than this is not moved.
+const OBJECTS_MAX: usize = 10_000;
+
+/// The rows of a query result, as text.
+pub type Rows = [Vec<Option<String>>];
+
+/// The channels and locks of one session.
+#[derive(Debug, Default)]
+pub struct MovableState {
+    channels: Vec<String>,
+    locks: Vec<AdvisoryLock>,
+}
+
+#[derive(Debug)]
+struct AdvisoryLock {
+    /// What follows `pg_advisory_lock` in the call that takes it, such as `_shared('1'::int8)`.
+    call: String,
+    /// How often the session must release it.
+    count: u64,
+}
+
+impl MovableState {
+    /// Lists the channels and locks, and changes nothing.
+    #[must_use]
+    pub fn list_query() -> String {
+        own(&format!(
+            "SELECT true, encode(convert_to(name, 'UTF8'), 'escape') FROM pg_listening_channels() name UNION ALL \
+             SELECT false, CASE mode WHEN 'ShareLock' THEN '_shared' ELSE '' END || CASE objsubid \
+             WHEN 1 THEN format('(%L::int8)', classid::int8 << 32 | objid::int8) \
+             ELSE format('(%L::int4, %L::int4)', classid::int4, objid::int4) END \
+             FROM pg_lock_status() WHERE locktype = 'advisory' AND pid = pg_backend_pid() LIMIT {OBJECTS_MAX} + 1"
+        ))
+    }
+
+    /// Reads the result of `list_query`.
+    #[must_use]
+    pub fn from_rows(rows: &Rows) -> Option<Self> {
+        let mut state = Self::default();
+        for row in rows {
+            match row.as_slice() {
+                [Some(is_channel), Some(name)] if is_channel == "t" => {
+                    state.channels.push(decode(name.as_bytes())?)
+                }
+                [_, Some(call)] => state.locks.push(AdvisoryLock { call: call.clone(), count: 0 }),
+                _ => return None,
+            }
+        }
+        (rows.len() <= OBJECTS_MAX).then_some(state)
+    }
+
+    /// Finds how often each lock was taken, which `pg_locks` does not show. It releases the lock until that fails and
+    /// takes it again as often, while a transaction-level lock excludes other sessions. An error can lose the locks.
+    #[must_use]
+    pub fn count_query(&self) -> String {
+        let count = |AdvisoryLock { call, .. }: &AdvisoryLock| {
+            format!(
+                "SELECT WHERE pg_advisory_xact_lock{call} IS NULL; \
+                 WITH RECURSIVE released (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM released WHERE pg_advisory_unlock{call}) \
+                 SELECT count(pg_advisory_lock{call}) FROM generate_series(1, (SELECT max(n) FROM released)); "
+            )
+        };
+        own(&self.locks.iter().map(count).collect::<String>())
+    }
+
+    /// Reads the result of `count_query`.
+    #[must_use]
+    pub fn with_counts(mut self, rows: &Rows) -> Option<Self> {
+        for (index, lock) in self.locks.iter_mut().enumerate() {
+            lock.count = rows.get(index)?.first()?.as_ref()?.parse().ok()?;
+        }
+        Some(self)
+    }
+
+    /// Takes the locks on the target, and checks that it was still a standby. See [`all_true`].
+    #[must_use]
+    pub fn lock_query(&self) -> String {
+        let take = |AdvisoryLock { call, count }: &AdvisoryLock| {
+            format!("SELECT bool_and(pg_try_advisory_lock{call}) FROM generate_series(1, {count}); ")
+        };
+        let locks: String = self.locks.iter().map(take).collect();
+        own(&format!("SET client_encoding = 'UTF8'; {locks}SELECT pg_is_in_recovery()"))
+    }
+
+    /// Whether there is a channel.
+    #[must_use]
+    pub fn listens(&self) -> bool {
+        !self.channels.is_empty()
+    }
+
+    /// Follows `lock_query` and the promotion. Notifications then arrive in `client_encoding`.
+    #[must_use]
+    pub fn listen_query(&self, client_encoding: &str) -> String {
+        let listen = |name: &String| format!("LISTEN \"{}\"; ", name.replace('"', "\"\""));
+        let channels: String = self.channels.iter().map(listen).collect();
+        own(&format!("{channels}SET client_encoding = {}", quoted(client_encoding)))
+    }
+}
+
+/// Sets or removes the mark for which the agents wait. See [`all_true`].
+#[must_use]
+pub fn mark_query(is_marked: bool) -> String {
+    let function = if is_marked { "pg_try_advisory_lock_shared" } else { "pg_advisory_unlock_shared" };
+    own(&format!("SELECT {function}{:?}", Switchover::MOVE_LOCK))
+}
+
+/// Returns the argument for [`nothing_committed_query`].
+#[must_use]
+pub fn snapshot_query() -> String {
+    own("SELECT txid_current_snapshot()")
+}
+
+/// Checks that no commit has become visible since a snapshot of the former primary. See [`all_true`].
+#[must_use]
+pub fn nothing_committed_query(snapshot: &str) -> String {
+    let then = quoted(snapshot);
+    own(&format!(
+        "SELECT NOT EXISTS (SELECT FROM (SELECT txid_snapshot_xip({then}) UNION ALL \
+         SELECT generate_series(txid_snapshot_xmax({then}), txid_snapshot_xmax(txid_current_snapshot()) - 1)) later (id) \
+         WHERE CASE WHEN txid_visible_in_snapshot(id, txid_current_snapshot()) THEN txid_status(id) = 'committed' END)"
+    ))
+}
+
+/// Whether a query that returns booleans has succeeded.
+#[must_use]
+pub fn all_true(rows: &Rows) -> bool {
+    !rows.is_empty() && rows.iter().flatten().all(|value| value.as_deref() == Some("t"))
+}
+
+fn own(query: &str) -> String {
+    [OWN_TRANSACTION, PREAMBLE, query].concat()
+}
+
+fn quoted(text: &str) -> String {
+    let mut bytes = Vec::new();
+    literal(&mut bytes, text);
+    String::from_utf8_lossy(&bytes).into_owned()
+}

@@ -1,0 +1,207 @@
+//! Listeners, lock holders and clients with an outdated password, while the primary changes.
+
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex};
+
+use tokio_postgres::error::SqlState;
+use tokio_postgres::{AsyncMessage, Client, Config, NoTls};
+
+use crate::harness::{
+    TestCluster, all_went_well, run_test, tanist, try_tanist, wait_until, wait_until_async,
+};
+use crate::proxy::client;
+use crate::shutdown::add_local_proxy;
+
+const LOCKS: &str = "SELECT pg_advisory_lock(-7), pg_advisory_lock(-7), pg_advisory_lock_shared(-1, 2)";
+const NOTIFY: &str = "INSERT INTO sent DEFAULT VALUES RETURNING pg_notify('Jobs \"é\"', id::text)";
+
+struct Listener {
+    client: Client,
+    received: Arc<Mutex<Vec<i32>>>,
+}
+
+impl Listener {
+    async fn connect(url: &str) -> Self {
+        let (client, mut connection) = tokio_postgres::connect(url, NoTls).await.unwrap();
+        let received = Arc::<Mutex<Vec<i32>>>::default();
+        let all = received.clone();
+        tokio::spawn(async move {
+            while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
+                if let AsyncMessage::Notification(notification) = message {
+                    all.lock().unwrap().push(notification.payload().parse().unwrap());
+                }
+            }
+        });
+        client.batch_execute("CREATE TABLE sent (id serial); LISTEN \"Jobs \"\"é\"\"\"").await.unwrap();
+        Self { client, received }
+    }
+
+    async fn has_received_all(&self) -> bool {
+        let sent = self.client.query_one("SELECT array_agg(id ORDER BY id) FROM sent", &[]).await;
+        sent.is_ok_and(|sent| sent.get::<_, Vec<i32>>(0) == *self.received.lock().unwrap())
+    }
+}
+
+async fn is_true(client: &Client, expression: &str) -> bool {
+    client.query_one(&format!("SELECT {expression}"), &[]).await.unwrap().get(0)
+}
+
+#[test]
+fn switchovers_move_listeners_lock_holders_and_lock_waiters() {
+    run_test(async {
+        let cluster = TestCluster::begin_behind_proxy("moved-sessions").await;
+        let url = cluster.stage.document().write_url;
+        let (_, other_proxy) = add_local_proxy(&cluster, &cluster.standby().await).await;
+        let (listener, holder, waiter) =
+            (Listener::connect(&url).await, client(&url).await, client(&url).await);
+        holder.batch_execute(LOCKS).await.unwrap();
+        holder
+            .batch_execute("SET default_transaction_isolation = serializable; SET app.role = 'leader'")
+            .await
+            .unwrap();
+        let waiting = tokio::spawn(async move { waiter.execute("SELECT pg_advisory_lock(-7)", &[]).await });
+        let rival = client(&other_proxy).await;
+        let compete = async {
+            loop {
+                rival.batch_execute(NOTIFY).await.unwrap();
+                assert!(!is_true(&rival, "pg_try_advisory_lock(-7) OR pg_try_advisory_lock(-1, 2)").await);
+            }
+        };
+        let switch = async {
+            for _ in 0..3 {
+                cluster.hand_over().await;
+                cluster.whole().await;
+            }
+        };
+        tokio::select! { () = compete => {}, () = switch => {} }
+        assert!(!listener.client.is_closed());
+        wait_until_async(async || listener.has_received_all().await, "every notification, once and in order")
+            .await;
+        assert!(is_true(&holder, "current_setting('app.role') = 'leader' AND pg_advisory_unlock(-7)").await);
+        assert!(!waiting.is_finished());
+        assert!(is_true(&holder, "pg_advisory_unlock(-7) AND pg_advisory_unlock_shared(-1, 2)").await);
+        waiting.await.unwrap().unwrap();
+        all_went_well(cluster).await;
+    });
+}
+
+#[test]
+fn a_session_that_cannot_be_moved_safely_is_disconnected() {
+    run_test(async {
+        let cluster = TestCluster::begin_behind_proxy("unmoved-sessions").await;
+        let (url, target) = (cluster.stage.document().write_url, cluster.standby().await);
+        let direct = url.replace(
+            &format!(":{}", cluster.stage.plan.proxy.unwrap().write),
+            &format!(":{}", target.postgres),
+        );
+        let (listener, holder, on_target) =
+            (Listener::connect(&url).await, client(&url).await, client(&direct).await);
+        for client in [&holder, &on_target] {
+            client.batch_execute(LOCKS).await.unwrap();
+        }
+        // This commits directly after the promotion, without waiting for a standby.
+        let early = format!(
+            "DO $$ DECLARE result text; BEGIN WHILE pg_is_in_recovery() LOOP PERFORM pg_sleep(0.001); END LOOP; COMMIT; \
+             SET LOCAL synchronous_commit = off; {NOTIFY} INTO result; END $$"
+        );
+        let notified = tokio::spawn(async move { on_target.batch_execute(&early).await });
+        start_switchover(&cluster, &["--to", target.name.as_str()]).await;
+        notified.await.unwrap().unwrap();
+        wait_until(|| holder.is_closed(), "the end of the second holder").await;
+        wait_until_async(
+            async || listener.client.is_closed() || listener.has_received_all().await,
+            "no silent loss",
+        )
+        .await;
+        cluster.whole().await;
+
+        let holder = client(&url).await;
+        holder.batch_execute("SELECT pg_advisory_lock(8)").await.unwrap();
+        cluster.lose_leader().await;
+        wait_until(|| holder.is_closed(), "the end of a holder after a crash").await;
+        cluster.end().await;
+    });
+}
+
+async fn start_switchover(cluster: &TestCluster, flags: &[&str]) {
+    let command = [&["switchover", "--no-wait"], flags].concat();
+    wait_until(|| try_tanist(cluster, &command).is_ok(), "a standby that is ready").await;
+}
+
+#[test]
+fn a_longer_grace_period_lets_a_transaction_finish_and_can_be_canceled() {
+    run_test(async {
+        let cluster = TestCluster::begin_behind_proxy("grace").await;
+        assert!(try_tanist(&cluster, &["switchover", "--grace", "1h"]).unwrap_err().contains("30 s"));
+        assert!(
+            try_tanist(&cluster, &["settings", "set", "switchover_grace_ms=0"]).unwrap_err().contains("30 s")
+        );
+        let (url, term) = (cluster.stage.document().write_url, cluster.term().await);
+        let (listener, slow) = (Listener::connect(&url).await, client(&url).await);
+        listener.client.batch_execute(LOCKS).await.unwrap();
+        let marks = format!(
+            "EXISTS (SELECT FROM pg_locks WHERE classid = {})",
+            cluster::state::Switchover::MOVE_LOCK.0
+        );
+        slow.batch_execute("BEGIN").await.unwrap();
+        for (setting, flags) in [("", &["--grace", "30s"][..]), ("30s", &[])] {
+            tanist(&cluster, &["settings", "set", &format!("switchover_grace_ms={setting}")]);
+            start_switchover(&cluster, flags).await;
+            wait_until_async(async || is_true(&slow, &marks).await, "the start of the move").await;
+            slow.batch_execute(&format!("SELECT pg_sleep(1.5); {NOTIFY}")).await.unwrap();
+            if setting.is_empty() {
+                tanist(&cluster, &["switchover", "--cancel"]);
+                assert!(!is_true(&listener.client, &marks).await);
+            }
+        }
+        slow.batch_execute("COMMIT").await.unwrap();
+        cluster.next_term(term).await;
+        wait_until_async(async || listener.has_received_all().await, "both notifications").await;
+        let unlock = "pg_advisory_unlock(-7)";
+        assert!(is_true(&listener.client, &format!("{unlock} AND {unlock} AND NOT {unlock}")).await);
+        cluster.end().await;
+    });
+}
+
+async fn log_in(url: &str, password: &str) -> Result<Client, tokio_postgres::Error> {
+    let (client, connection) =
+        url.parse::<Config>()?.user("Café app").password(password).connect(NoTls).await?;
+    tokio::spawn(connection);
+    Ok(client)
+}
+
+#[test]
+fn only_a_trusted_proxy_keeps_its_clients_through_a_password_change_and_a_switchover() {
+    run_test(async {
+        let cluster = TestCluster::begin_behind_proxy("password-change").await;
+        let standalone = cluster.stage.document().write_url;
+        let (_, member) = add_local_proxy(&cluster, &cluster.standby().await).await;
+        let admin = client(&standalone).await;
+        admin.batch_execute("CREATE ROLE \"Café app\" LOGIN PASSWORD 'a'").await.unwrap();
+        let is_relayed = "inet_client_addr() = '127.84.65.78' AND session_user = 'Café app'";
+        for (old, new, is_granted) in [("a", "b", false), ("b", "c", true)] {
+            let (trusted, other) =
+                (log_in(&member, old).await.unwrap(), log_in(&standalone, old).await.unwrap());
+            admin.batch_execute(&format!("ALTER ROLE \"Café app\" PASSWORD '{new}'")).await.unwrap();
+            assert_eq!(log_in(&member, old).await.err().unwrap().code(), Some(&SqlState::INVALID_PASSWORD));
+            cluster.hand_over().await;
+            // Warm connections may have logged in before the change.
+            let terminate =
+                "count(pg_terminate_backend(pid)) = 0 FROM pg_stat_activity WHERE usename = 'Café app'";
+            wait_until_async(async || is_true(&admin, terminate).await, "an empty pool").await;
+            assert!(is_true(&trusted, is_relayed).await);
+            assert!(trusted.batch_execute("SET SESSION AUTHORIZATION postgres").await.is_err());
+            if is_granted {
+                assert!(is_true(&other, is_relayed).await);
+            } else {
+                let error = other.batch_execute("SELECT 1").await.unwrap_err();
+                assert!(error.as_db_error().unwrap().message().contains("trusted_proxies"), "{error:?}");
+                tanist(&cluster, &["settings", "set", "trusted_proxies=proxy-1"]);
+            }
+            log_in(&member, new).await.unwrap();
+            wait_until_async(async || !is_true(&trusted, is_relayed).await, "direct connections").await;
+            cluster.whole().await;
+        }
+        all_went_well(cluster).await;
+    });
+}
