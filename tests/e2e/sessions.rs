@@ -202,6 +202,14 @@ fn only_a_trusted_proxy_keeps_its_clients_through_a_password_change_and_a_switch
             wait_until_async(async || !is_true(&trusted, is_relayed).await, "direct connections").await;
             cluster.whole().await;
         }
+        let former = log_in(&member, "c").await.unwrap();
+        let recreate =
+            "ALTER ROLE \"Café app\" RENAME TO former; CREATE ROLE \"Café app\" LOGIN PASSWORD 'd'";
+        admin.batch_execute(recreate).await.unwrap();
+        let terminate = "count(pg_terminate_backend(pid)) = 0 FROM pg_stat_activity WHERE usename = 'former'";
+        wait_until_async(async || is_true(&admin, terminate).await, "an empty pool").await;
+        let error = former.batch_execute("SELECT 1").await.unwrap_err();
+        assert_eq!(error.code(), Some(&SqlState::INVALID_PASSWORD), "{error:?}");
         all_went_well(cluster).await;
     });
 }

@@ -252,17 +252,20 @@ impl ActionContext {
     /// P0, P1 and P2's first half.
     async fn hand_over(&self, term: Term) -> Result<()> {
         let held = self.routing.hold(term);
+        let drain = async {
+            self.routing.drain(term).await;
+            if self.local.lifecycle.quiesce_for_moving_sessions().await {
+                held.announce_quiesced();
+                self.local.lifecycle.await_moving_sessions().await;
+            }
+        };
         let mut agreed = self.store.watch();
         tokio::select! {
             biased;
             _ = agreed.wait_for(|state| !is_handed_over(state, term)) => {
                 return Err(cancelled_error("the switchover was canceled before the shutdown"));
             }
-            () = self.routing.drain(term) => {}
-        }
-        if self.local.lifecycle.quiesce_for_moving_sessions().await {
-            held.announce_quiesced();
-            self.local.lifecycle.await_moving_sessions().await;
+            () = drain => {}
         }
         let _paused = self.local.archiver.pause_archiver();
         let end = self.local.lifecycle.shut_down_for_handover(HAND_OVER_LIMIT).await?;

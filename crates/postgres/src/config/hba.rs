@@ -269,11 +269,10 @@ pub fn objection(kind: &str, databases: &[String], users: &[String], method: &st
 /// The text of `pg_ident.conf`; `lines` are the cluster's.
 #[must_use]
 pub fn map(local_users: &[String], lines: &[String]) -> String {
-    let mut text = format!("{HEADER}\n");
+    let mut text = format!("{HEADER}\n{RELAY_MAP}  /^{RELAY_PREFIX}(.*)$  \\1\n");
     for user in local_users {
         text.push_str(&format!("{MAP}  \"{user}\"  {AGENT}\n{MAP}  \"{user}\"  {SUPERUSER}\n"));
     }
-    text.push_str(&format!("{RELAY_MAP}  /^{RELAY_PREFIX}(.*)$  \\1\n"));
     text.extend(lines.iter().map(|line| format!("{line}\n")));
     text
 }
@@ -376,7 +375,8 @@ mod tests {
                 assert!(!line.contains("trust") && !line.contains("md5"), "{line}");
                 assert!(!encrypted || !line.starts_with("host ") || line.ends_with("reject"), "{line}");
                 assert!(
-                    ["scram-sha-256", "reject", "peer map=tanist"].iter().any(|m| line.ends_with(m)),
+                    ["scram-sha-256", "reject", "peer map=tanist"].iter().any(|m| line.ends_with(m))
+                        || line.contains(" 127.84.65.78/32 ") && line.ends_with("cert map=tanist-relay"),
                     "{line}"
                 );
             }

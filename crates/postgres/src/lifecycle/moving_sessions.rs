@@ -1,7 +1,7 @@
 //! Gives the proxies time to move listeners and lock holders in a switchover.
 //!
-//! A proxy marks such a session with a shared advisory lock. It verifies by itself that the move was safe, so a failure
-//! or a timeout here only disconnects that client, and never stops the switchover.
+//! A proxy marks such a session with a shared advisory lock. It completes a move only if the primary was quiesced,
+//! so a failure or a timeout here only disconnects that client, and never stops the switchover.
 
 use std::time::{Duration, Instant};
 
@@ -31,7 +31,9 @@ impl Lifecycle {
             if sql.rows("list moving sessions", &marked).await?.is_empty() {
                 return Ok(false);
             }
-            self.await_no_rows(&others).await?;
+            if !self.await_no_rows(&others).await? {
+                return Ok(false);
+            }
             // In older versions, a backend that is terminated directly after its commit does not wake the listeners.
             sql.rows("wake the listeners", "NOTIFY tanist").await.map(|_| true)
         };

@@ -26,7 +26,6 @@ use crate::net::origin::Origin;
 use crate::pool::parameter_cache::ServerParameters;
 use crate::pool::{Pool, PoolKey};
 use crate::server::QueryError;
-use crate::server::credential::PoolCredential;
 use crate::topology::routing::RouteRequest;
 
 /// What a client calls itself.
@@ -157,8 +156,8 @@ impl Login<'_> {
         let is_verified = forced.is_none()
             && pool.key.user == request.user
             && self.auth.uses_cluster_verifier(request.user);
-        if let value @ Some(_) = forced.or(credential) {
-            *pool.share.credential.lock() = PoolCredential { value, is_verified, is_outdated: false };
+        if let Some(value) = forced.or(credential) {
+            pool.share.credential.lock().replace(value, is_verified);
         }
         Ok(pool)
     }

@@ -86,8 +86,10 @@ impl Client {
         } else if let Some(server) = self.server.as_ref().filter(|_| self.session.may_cancel()) {
             cancel::forward(server, &self.control);
             self.session.cancelled();
-        } else if self.session.is_inspecting() && self.session.transaction() == TransactionStatus::Idle {
-            // The client is not read during a check, so the request that it means may still be in the socket.
+        } else if self.moving.is_some()
+            || self.session.is_inspecting() && self.session.transaction() == TransactionStatus::Idle
+        {
+            // The client is not read during a check or a move, so its request may still be in the socket.
             let _ = self.socket.poll_fill(cx);
             if !self.socket.input.filled().is_empty() {
                 self.refuse("57014", "canceling statement due to user request");

@@ -144,11 +144,27 @@ impl Pool {
         let answer = timeout(ctx.config.timeouts.server_connect, query(server, CATALOGS)).await;
         let rows = answer.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let rows = rows.map_err(|why| unreachable_at(&server.address, &why))?;
+        self.check_role(server, rows.as_ref().and_then(|rows| rows.first()?.get(4)?.clone()))?;
         if let Some(rows) = rows {
             let role = rows.first().and_then(|row| row.last()?.clone());
             server.backend.may_release_all = rows.first().and_then(|row| row.get(8)?.as_deref()) == Some("t");
             server.backend.default_role = role.filter(|role| role != route::settings::NO_ROLE);
             self.record(generation, &server.address, &rows);
+        }
+        Ok(())
+    }
+
+    /// Records the role of a direct login, and refuses a relayed login as any other.
+    fn check_role(&self, server: &PooledServer, oid: Option<String>) -> Result<(), ConnectError> {
+        let mut credential = self.share.credential.lock();
+        if !server.is_relayed {
+            credential.role = oid;
+        } else if oid.is_none() || oid != credential.role {
+            let message = format!(
+                "TAN0850: could not verify that user \"{}\" is still the role that this client logged in as; reconnect",
+                self.key.user
+            );
+            return Err(ConnectError::fatal("28P01", message));
         }
         Ok(())
     }

@@ -23,6 +23,26 @@ pub struct PoolCredential {
     pub is_verified: bool,
     /// A server has rejected it, and a relayed login has succeeded.
     pub is_outdated: bool,
+    /// The last credential that was replaced or rejected. A stale verifier can still admit a client with it.
+    pub retired: Option<ServerCredential>,
+    /// The OID of the role at the last direct login. A relayed login must not reach another role of the same name.
+    pub role: Option<String>,
+}
+
+impl PoolCredential {
+    /// Records the credential of a client that has logged in.
+    pub fn replace(&mut self, value: ServerCredential, is_verified: bool) {
+        let previous = self.value.replace(value);
+        if self.retired != self.value && (self.is_outdated || previous != self.value) {
+            self.retired = previous;
+        }
+        (self.is_verified, self.is_outdated) = (is_verified, false);
+    }
+
+    /// Whether a rejection of the credential permits a relayed login.
+    pub fn may_relay(&self) -> bool {
+        self.is_verified && self.retired != self.value
+    }
 }
 
 impl ServerCredential {
@@ -52,4 +72,25 @@ pub fn prepared(password: &[u8]) -> Vec<u8> {
     let text = std::str::from_utf8(password).ok();
     let prepared = text.and_then(|text| stringprep::saslprep(text).ok());
     prepared.map_or_else(|| password.to_vec(), |p| p.into_owned().into_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_login_with_a_former_password_is_not_relayed() {
+        let mut pool = super::PoolCredential::default();
+        for (key, is_outdated, relays) in [
+            ("a", false, true),
+            ("a", false, true),
+            ("a", true, false),
+            ("a", false, false),
+            ("b", false, true),
+            ("c", false, true),
+            ("b", false, false),
+        ] {
+            pool.is_outdated = is_outdated;
+            pool.replace(super::ServerCredential::Md5(key.to_string()), true);
+            assert_eq!(pool.may_relay(), relays, "{key} {is_outdated}");
+        }
+    }
 }

@@ -44,8 +44,12 @@ pub async fn direct_or_relayed(
     // Repeated failures would fill the server's log, and some extensions would lock the role.
     if !tried.is_outdated {
         match negotiate(request, address, more).await {
-            Err(error) if error.code == "28P01" && tried.is_verified => {}
-            result => return result.map(|opened| (opened, false)),
+            Err(error) if error.code == "28P01" && tried.may_relay() => {}
+            Err(error) => return Err(error),
+            Ok(opened) => {
+                request.credential.lock().retired.take_if(|retired| tried.value.as_ref() == Some(&*retired));
+                return Ok((opened, false));
+            }
         }
     }
     let stream = request.dialer.relay(address, request.user).await.map_err(|why| {

@@ -180,7 +180,8 @@ impl Session {
 
     /// Whether a request for a first lock is buffered, and leaves nothing behind if it is aborted.
     pub(super) fn can_repeat_lock_request(&self) -> bool {
-        self.awaits_first_lock() && self.replay().is_all_or_nothing()
+        // A simple query commits before its last CommandComplete.
+        self.awaits_first_lock() && !self.progress.has_completed() && self.replay().is_all_or_nothing()
     }
 
     fn retry_all(&mut self) -> LossAction {

@@ -99,7 +99,9 @@ impl FunctionTracker {
             // A trigger usually releases what it takes. Until a check shows otherwise, the client survives a failover.
             effects.checks.iter().for_each(|pin| effects.pins.remove(pin));
         }
-        if is_stale || traits.calls && cache.has_new_call(&references) {
+        let is_new = traits.calls && cache.has_new_call(&references);
+        effects.reads_sequence |= is_new;
+        if is_stale || is_new {
             let (assumed, expirations) = (cache.fingerprint.clone(), cache.expirations);
             let new = || Box::new(Verification { assumed, expirations, ..Verification::default() });
             let recorded = &mut self.verification.get_or_insert_with(new).references;

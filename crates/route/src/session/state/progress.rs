@@ -12,6 +12,8 @@ pub struct RequestProgress {
     ran_after_end: bool,
     /// It has begun a transaction block.
     begun: bool,
+    /// One of its statements has completed.
+    completed: bool,
 }
 
 impl RequestProgress {
@@ -25,6 +27,10 @@ impl RequestProgress {
 
     pub fn ran_after_end(&self) -> bool {
         self.ran_after_end
+    }
+
+    pub fn has_completed(&self) -> bool {
+        self.completed
     }
 
     pub fn has_begun(&self) -> bool {
@@ -45,6 +51,7 @@ impl RequestProgress {
         if ends != TransactionEnd::No {
             self.ended = self.ended.then(ends);
         }
+        self.completed = true;
         self.begun |= matches!(tag, b"BEGIN\0" | b"START TRANSACTION\0");
     }
 }
