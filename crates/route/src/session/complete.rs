@@ -40,7 +40,7 @@ impl Session {
         };
         self.progress.note_statement(simple);
         if message.header.tag == back::COMMAND_COMPLETE {
-            self.progress.note_completion(message.body().unwrap_or_default(), ends);
+            self.progress.note_completion(message.body().unwrap_or_default(), ends, shown);
             self.check_durability(ends);
             if message.body() == Some(b"ROLLBACK\0".as_slice()) {
                 let unreported = self.is_answering(Requester::Commit) && !self.progress.has_failed();

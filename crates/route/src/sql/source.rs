@@ -290,11 +290,17 @@ mod tests {
             "begin update t set n = 1; set local a.b = 1; set constraints all deferred; end",
             "select set_config('app.' || $1, $2, true), pg_advisory_xact_lock(1) -- pg_advisory_lock(1)",
             "declare temp int; load int; begin execute 'update ' || t || ' set ' || c || ' = 1'; end",
-            "begin if op in ('set', 'reset', 'listen') then raise 'Set % first', op; end if; execute q; end",
+            "begin if op in ('set', 'reset', 'listen') then raise 'Set % first', op; end if; execute 'select ' || q; end",
             "begin q := q || format(' SET %I = $1', c); execute q; perform set_user(1); end",
         ] {
             assert!(!summary(source).effects.is_specific(), "{source}");
         }
+    }
+
+    #[test]
+    fn a_command_that_arrives_as_data_is_checked_but_does_not_pin() {
+        let effects = summary("begin execute q; end").effects;
+        assert!(effects.checks.has(Pin::AdvisoryLock) && effects.pins.is_empty());
     }
 
     #[test]

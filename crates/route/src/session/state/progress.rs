@@ -12,7 +12,7 @@ pub struct RequestProgress {
     ran_after_end: bool,
     /// It has begun a transaction block.
     begun: bool,
-    /// One of its statements has completed.
+    /// One of the client's statements has completed.
     completed: bool,
 }
 
@@ -47,11 +47,11 @@ impl RequestProgress {
     }
 
     /// A statement has completed with this command tag.
-    pub fn note_completion(&mut self, tag: &[u8], ends: TransactionEnd) {
+    pub fn note_completion(&mut self, tag: &[u8], ends: TransactionEnd, is_clients: bool) {
         if ends != TransactionEnd::No {
             self.ended = self.ended.then(ends);
         }
-        self.completed = true;
+        self.completed |= is_clients;
         self.begun |= matches!(tag, b"BEGIN\0" | b"START TRANSACTION\0");
     }
 }
