@@ -291,7 +291,7 @@ mod tests {
             "select set_config('app.' || $1, $2, true), pg_advisory_xact_lock(1) -- pg_advisory_lock(1)",
             "declare temp int; load int; begin execute 'update ' || t || ' set ' || c || ' = 1'; end",
             "begin if op in ('set', 'reset', 'listen') then raise 'Set % first', op; end if; execute 'select ' || q; end",
-            "begin q := q || format(' SET %I = $1', c); execute q; perform set_user(1); end",
+            "begin q := 'update t'; q := q || format(' SET %I = $1', c); execute q; perform set_user(1); end",
         ] {
             assert!(!summary(source).effects.is_specific(), "{source}");
         }
