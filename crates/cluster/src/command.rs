@@ -159,7 +159,7 @@ pub enum Change {
         /// Not before, Unix milliseconds.
         at_ms: Option<u64>,
         /// Overrides `Settings::switchover_grace_ms`.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[cfg_attr(not(feature = "positional"), serde(default, skip_serializing_if = "Option::is_none"))]
         grace_ms: Option<u64>,
     },
     /// The leader chose whom a switchover goes to.

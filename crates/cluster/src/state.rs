@@ -147,7 +147,7 @@ pub struct Switchover {
     /// When it was asked for, Unix milliseconds.
     pub asked_ms: u64,
     /// Overrides `Settings::switchover_grace_ms`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(not(feature = "positional"), serde(default, skip_serializing_if = "Option::is_none"))]
     pub grace_ms: Option<u64>,
 }
 
