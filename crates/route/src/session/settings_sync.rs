@@ -54,7 +54,8 @@ impl Session {
 
     /// Asks what the client has set, once its transaction is over.
     pub(super) fn refresh_settings(&mut self, backend: &mut Backend, out: &mut SendPlans) {
-        if !self.is_idle() {
+        // The query would destroy a long unnamed statement, which pins the client until it is replaced.
+        if !self.is_idle() || self.settings.is_stale() && self.statements.has_long_unnamed() {
             return;
         }
         let effects = core::mem::take(&mut self.effects);

@@ -14,6 +14,7 @@ use alloc::vec::Vec;
 use core::mem::take;
 
 use wire::back::{self, TransactionStatus};
+use wire::frame::HEADER_BYTES;
 use wire::frame::int32;
 use wire::front::{self, BindNames, Parse};
 
@@ -24,6 +25,7 @@ use super::statements::Statements;
 use crate::backend::Backend;
 use crate::expect::{ExpectedReply, ReplyQueue, Requester, TransactionEnd};
 use crate::plan::SendPlans;
+use crate::prepared::PARSE_BYTES_MAX;
 use crate::sql::{self, StatementKind, StatementTraits};
 
 /// `txid_current_if_assigned()` (`pg_proc.dat`): on every PostgreSQL from 10 on under this number.
@@ -255,7 +257,8 @@ impl CommitState {
 
     /// Whether a whole batch is here, up to its Sync, that runs one writing statement and nothing else.
     pub fn may_wrap_batch(&self, bytes: &[u8], statements: &Statements) -> bool {
-        if self.wrapped {
+        // BEGIN and COMMIT would destroy an unnamed statement that is too long to be sent again.
+        if self.wrapped || statements.has_long_unnamed() {
             return false;
         }
         let (mut writes, mut binds, mut executes) = (false, 0, 0);
@@ -263,7 +266,7 @@ impl CommitState {
         for (tag, body) in split_messages(bytes) {
             match tag {
                 front::SYNC => return writes && binds == 1 && executes == 1,
-                front::PARSE => parsed = Parse::read(body),
+                front::PARSE if HEADER_BYTES + body.len() <= PARSE_BYTES_MAX => parsed = Parse::read(body),
                 front::BIND => {
                     let Some(names) = BindNames::read(body) else { return false };
                     let here = parsed.filter(|parse| parse.name == names.statement);
