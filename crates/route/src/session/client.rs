@@ -238,7 +238,18 @@ impl Session {
             && (self.pipeline.number() != self.pipeline.completed() || self.commit.is_proxy_driven())
         {
             self.retry.begin_next();
+        } else if self.owed.is_empty() && self.has_only_prepared() {
+            // Some drivers wait for a statement's description before they bind it, in the same batch. A retry can
+            // start here, because the statement is prepared again when another server needs it.
+            self.pipeline.end_answer();
+            self.retry.begin(true);
         }
+    }
+
+    fn has_only_prepared(&self) -> bool {
+        self.transaction == TransactionStatus::Idle
+            && !self.progress.has_failed()
+            && self.replay().only_prepares()
     }
 
     /// The first request of the client's that is owed has its answer.

@@ -443,3 +443,20 @@ fn a_function_call_on_a_standby_is_run_again_when_answers_arrive_with_the_fatal_
         assert_eq!(answers(&world.heard), direct, "lost after {worked} messages");
     }
 }
+
+#[test]
+fn a_statement_that_was_described_earlier_in_its_batch_is_retried() {
+    for (rules, name) in all_rules().filter(|rules| rules.rides).flat_map(|rules| [(rules, ""), (rules, "a")])
+    {
+        let new = MessageBuilder::default;
+        let prepare = new().parse(name, "SELECT 1").of_statement(front::DESCRIBE, name).bare(front::FLUSH);
+        let execute = new().bind("", name).execute("", 0).sync();
+        let mut world = lives(&[], rules, ServerCrash { worked: usize::MAX, ..ServerCrash::ended() });
+        world.goes_on(&prepare.0);
+        assert!(!world.heard.is_empty());
+        world.kills_its_server(&execute.0, ConnectionLoss::Ended);
+        world.goes_on(&[]);
+        let steps = [step(prepare, &[], false), step(execute, &[], false)];
+        assert_eq!(answers(&world.heard), directly(&steps, &SharedDatabase::default()));
+    }
+}

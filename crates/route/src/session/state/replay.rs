@@ -48,6 +48,12 @@ impl Replay<'_> {
         ours && !first.is_empty() && split_messages(first).all(runs_nothing)
     }
 
+    /// Whether messages are buffered, and all of them prepare or describe a statement.
+    pub fn only_prepares(&self) -> bool {
+        let prepares = |(tag, _)| matches!(tag, front::PARSE | front::DESCRIBE | front::FLUSH);
+        !self.retry.all().is_empty() && split_messages(self.retry.all()).all(prepares)
+    }
+
     /// Whether the first request leaves nothing behind, and begins nothing that another could commit.
     pub fn first_only_reads(&self) -> bool {
         self.all_only_read(0..self.retry.first().len())
