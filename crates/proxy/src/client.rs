@@ -61,6 +61,7 @@ pub struct Client {
     settling: Option<Rc<RefCell<Option<CommitOutcome>>>>,
     control: Rc<ClientControl>,
     info: Rc<ClientInfo>,
+    logged_in: Instant,
     /// What has come in was not looked at since something changed.
     unread: bool,
     /// Its server has not been sent anything of its yet.
@@ -124,6 +125,7 @@ impl Client {
             settling: None,
             control,
             info,
+            logged_in: Instant::now(),
             unread: true,
             fresh: false,
             leaving: false,
@@ -235,6 +237,9 @@ impl Client {
     }
 
     fn attach(&mut self, cx: &mut Context<'_>, mut server: Box<PooledServer>) -> Result<(), SessionEnd> {
+        if server.role_since.is_some_and(|since| self.logged_in < since) {
+            return self.turned_down(cx, &self.pool.role_replaced());
+        }
         let ctx = self.ctx.clone();
         let mut out = ctx.out.borrow_mut();
         out.clear();

@@ -111,6 +111,8 @@ pub struct ServerConnection {
     pub opened: Instant,
     /// It leads through the server's agent, which can close it without having delivered all that the server sent.
     pub is_relayed: bool,
+    /// Clients that logged in earlier belong to a former role of the same name, and must not use it.
+    pub role_since: Option<Instant>,
     /// If set, the notifications that arrive while no client uses the connection are collected here.
     pub notifications: Option<Vec<u8>>,
 }
@@ -133,6 +135,7 @@ impl ServerConnection {
             key,
             opened,
             is_relayed: false,
+            role_since: None,
             notifications: None,
         }
     }

@@ -27,7 +27,11 @@ impl Client {
         Ok(true)
     }
 
-    fn turned_down(&mut self, cx: &mut Context<'_>, error: &ConnectError) -> Result<(), SessionEnd> {
+    pub(super) fn turned_down(
+        &mut self,
+        cx: &mut Context<'_>,
+        error: &ConnectError,
+    ) -> Result<(), SessionEnd> {
         if error.ends {
             self.send_diagnostic(cx, &Diagnostic::fatal(&error.code, &error.message));
             return Err(SessionEnd);

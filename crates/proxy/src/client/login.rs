@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Instant;
 
 use route::read_after::READ_AFTER;
 use route::{Session, Settings};
@@ -156,8 +157,15 @@ impl Login<'_> {
         let is_verified = forced.is_none()
             && pool.key.user == request.user
             && self.auth.uses_cluster_verifier(request.user);
+        let is_clients = forced.is_none();
         if let Some(value) = forced.or(credential) {
-            pool.share.credential.lock().replace(value, is_verified);
+            let mut credential = pool.share.credential.lock();
+            if is_clients && credential.value.as_ref() != Some(&value) {
+                // A new password may belong to a new role, whose clients must not get the former role's connections.
+                credential.since = Some(Instant::now());
+                pool.share.access.expire();
+            }
+            credential.replace(value, is_verified);
         }
         Ok(pool)
     }

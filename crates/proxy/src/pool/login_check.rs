@@ -155,18 +155,26 @@ impl Pool {
     }
 
     /// Records the role of a direct login, and refuses a relayed login as any other.
-    fn check_role(&self, server: &PooledServer, oid: Option<String>) -> Result<(), ConnectError> {
+    fn check_role(&self, server: &mut PooledServer, oid: Option<String>) -> Result<(), ConnectError> {
         let mut credential = self.share.credential.lock();
-        if !server.is_relayed {
-            credential.role = oid;
-        } else if oid.is_none() || oid != credential.role {
-            let message = format!(
-                "TAN0850: could not verify that user \"{}\" is still the role that this client logged in as; reconnect",
-                self.key.user
-            );
-            return Err(ConnectError::fatal("28P01", message));
+        if server.is_relayed && (oid.is_none() || oid != credential.role) {
+            return Err(self.role_replaced());
         }
+        if let Some(oid) = oid {
+            credential.set_role(oid);
+        }
+        server.role_since = credential.role_since;
         Ok(())
+    }
+
+    /// The error for a client whose user name may now belong to another role.
+    #[cold]
+    pub(crate) fn role_replaced(&self) -> ConnectError {
+        let message = format!(
+            "TAN0850: could not verify that user \"{}\" is still the role that this client logged in as; reconnect",
+            self.key.user
+        );
+        ConnectError::fatal("28P01", message)
     }
 
     /// Handles a login that the server has refused for a reason that will not pass by itself.

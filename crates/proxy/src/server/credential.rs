@@ -1,5 +1,7 @@
 //! What the proxy presents to a server to log in.
 
+use std::time::Instant;
+
 use wire::scram::Keys;
 use wire::scram::client::Credential;
 
@@ -27,6 +29,10 @@ pub struct PoolCredential {
     pub retired: Option<ServerCredential>,
     /// The OID of the role at the last direct login. A relayed login must not reach another role of the same name.
     pub role: Option<String>,
+    /// When a client first presented this credential.
+    pub since: Option<Instant>,
+    /// Clients that logged in before this time have proved only the password of a former role of the same name.
+    pub role_since: Option<Instant>,
 }
 
 impl PoolCredential {
@@ -37,6 +43,14 @@ impl PoolCredential {
             self.retired = previous;
         }
         (self.is_verified, self.is_outdated) = (is_verified, false);
+    }
+
+    /// Records the OID of the role that a direct login has reached.
+    pub fn set_role(&mut self, oid: String) {
+        if self.role.as_ref().is_some_and(|former| *former != oid) {
+            self.role_since = self.since;
+        }
+        self.role = Some(oid);
     }
 
     /// Whether a rejection of the credential permits a relayed login.
