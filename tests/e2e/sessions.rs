@@ -61,6 +61,13 @@ fn switchovers_move_listeners_lock_holders_and_lock_waiters() {
             .unwrap();
         let waiting = tokio::spawn(async move { waiter.execute("SELECT pg_advisory_lock(-7)", &[]).await });
         let rival = client(&other_proxy).await;
+        let pinned = client(&other_proxy).await;
+        pinned.batch_execute("CREATE TEMP TABLE scratch ()").await.unwrap();
+        for command in [&["status"][..], &["switchover", "--dry-run"]] {
+            let lists_it = || try_tanist(&cluster, command).is_ok_and(|text| text.contains("temporary"));
+            wait_until(lists_it, "the pinned client of a member's proxy").await;
+        }
+        drop(pinned);
         let compete = async {
             loop {
                 rival.batch_execute(NOTIFY).await.unwrap();
@@ -202,7 +209,7 @@ fn only_a_trusted_proxy_keeps_its_clients_through_a_password_change_and_a_switch
             wait_until_async(async || !is_true(&trusted, is_relayed).await, "direct connections").await;
             cluster.whole().await;
         }
-        let former = log_in(&member, "c").await.unwrap();
+        let (former, idle) = (log_in(&member, "c").await.unwrap(), log_in(&member, "c").await.unwrap());
         let recreate =
             "ALTER ROLE \"Café app\" RENAME TO former; CREATE ROLE \"Café app\" LOGIN PASSWORD 'd'";
         admin.batch_execute(recreate).await.unwrap();
@@ -210,6 +217,10 @@ fn only_a_trusted_proxy_keeps_its_clients_through_a_password_change_and_a_switch
         wait_until_async(async || is_true(&admin, terminate).await, "an empty pool").await;
         let error = former.batch_execute("SELECT 1").await.unwrap_err();
         assert_eq!(error.code(), Some(&SqlState::INVALID_PASSWORD), "{error:?}");
+        let current = log_in(&member, "d").await.unwrap();
+        let error = idle.batch_execute("SELECT 1").await.unwrap_err();
+        assert_eq!(error.code(), Some(&SqlState::INVALID_PASSWORD), "{error:?}");
+        assert!(is_true(&current, "session_user = 'Café app'").await);
         all_went_well(cluster).await;
     });
 }

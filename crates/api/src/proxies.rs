@@ -32,7 +32,7 @@ pub struct ProxyStatus {
     pub servers: u64,
     /// Number of clients that keep a server connection between transactions because of their session state.
     pub pinned: u64,
-    /// Number of those clients that a switchover would disconnect.
+    /// Number of pinned clients that a switchover would disconnect.
     pub immovable: u64,
     /// The largest groups of pinned clients, at most six, beginning with those that a switchover would disconnect.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -89,7 +89,7 @@ impl std::fmt::Display for PinnedClients {
     }
 }
 
-/// The listen addresses of a member's own proxy.
+/// The listen addresses and pinned clients of a member's own proxy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct MemberProxy {
@@ -99,6 +99,9 @@ pub struct MemberProxy {
     pub listens: String,
     /// The first listen address for read-only clients; null if the proxy is too old to report it.
     pub listens_read: Option<String>,
+    /// The largest groups of pinned clients, at most six.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pins: Vec<PinnedClients>,
 }
 
 impl ProxyStatus {
@@ -137,9 +140,7 @@ impl ProxyStatus {
     /// The pinned clients that a switchover would move, if there are any.
     #[must_use]
     pub fn moved_by_switchover(&self) -> Option<String> {
-        let all: Vec<String> =
-            self.pins.iter().filter(|group| group.movable).map(ToString::to_string).collect();
-        (!all.is_empty()).then(|| format!("on proxy {} ({})", self.name, all.join("; ")))
+        self.list(self.pins.iter().filter(|group| group.movable).map(ToString::to_string))
     }
 
     /// The clients that would get an error in a switchover, if there are any.
@@ -151,7 +152,11 @@ impl ProxyStatus {
             [(unlisted, "pinned for other reasons"), (self.long_transactions, "in a long transaction")];
         let others =
             others.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}"));
-        let all: Vec<String> = listed.map(ToString::to_string).chain(others).collect();
+        self.list(listed.map(ToString::to_string).chain(others))
+    }
+
+    fn list(&self, clients: impl Iterator<Item = String>) -> Option<String> {
+        let all: Vec<String> = clients.collect();
         (!all.is_empty()).then(|| format!("on proxy {} ({})", self.name, all.join("; ")))
     }
 }

@@ -188,10 +188,11 @@ impl SharedSnapshot {
         let member_proxies = self
             .proxy_statuses_of(|who| matches!(who, Principal::Node(_)))
             .into_iter()
-            .map(|ProxyStatus { name, listens, listens_read, .. }| MemberProxy {
+            .map(|ProxyStatus { name, listens, listens_read, pins, .. }| MemberProxy {
                 name,
                 listens,
                 listens_read,
+                pins,
             })
             .collect();
         Status { proxies: self.proxy_statuses(), member_proxies, ..snapshot.status() }

@@ -52,9 +52,11 @@ fn render(s: &Status, clock: &Clock, width: usize) -> String {
     }
     out.push(String::new());
     out.push(members(s));
-    if !s.proxies.is_empty() {
+    let pinned = s.member_proxies.iter().filter_map(summary::member_pins);
+    let proxies: Vec<String> = s.proxies.iter().map(summary::proxy).chain(pinned).collect();
+    if !proxies.is_empty() {
         out.push(String::new());
-        out.extend(s.proxies.iter().map(summary::proxy));
+        out.extend(proxies);
     }
     out.join("\n")
 }

@@ -2,7 +2,7 @@
 
 use api::Status;
 use api::operations::PlanStatus;
-use api::proxies::ProxyStatus;
+use api::proxies::{MemberProxy, ProxyStatus};
 use api::requests::Problem;
 use api::standby::SourceStatus;
 use api::status::MemberStatus;
@@ -128,6 +128,13 @@ pub fn role(member: &MemberStatus) -> &str {
 /// Who is in front, and how its clients fare.
 pub fn proxy(p: &ProxyStatus) -> String {
     format!("proxy {} ({}): {}", p.name, p.listens, p.describe())
+}
+
+/// The pinned clients of a member's proxy, if it has any.
+pub fn member_pins(proxy: &MemberProxy) -> Option<String> {
+    let groups: Vec<String> = proxy.pins.iter().map(ToString::to_string).collect();
+    (!groups.is_empty())
+        .then(|| format!("proxy {} ({}): pinned ({})", proxy.name, proxy.listens, groups.join("; ")))
 }
 
 /// A problem: what is wrong, unless the first answer has said it, and what to do.

@@ -274,6 +274,7 @@ fn without_measurements(status: &Status) -> Status {
     if let Some(backups) = &mut plain.backups {
         (backups.last_archived_ms, backups.pending_wal_bytes) = (None, None);
     }
+    plain.member_proxies.iter_mut().for_each(|proxy| proxy.pins.clear());
     // Clients come and go; who is held is told at once, and until it is over.
     for p in plain.proxies.iter_mut().filter(|p| p.held == 0) {
         *p = ProxyStatus {

@@ -31,13 +31,13 @@ pub(crate) async fn switchover(api: ApiState, request: Request<SwitchoverBody>) 
         if asked.dry_run {
             let except = unlogged_rows(&api).await.map(|rows| format!(", except {rows}")).unwrap_or_default();
             let mut said = format!("A switchover to {whom} would lose no acknowledged commits{except}");
-            let moved: Vec<String> =
-                status.proxies.iter().filter_map(ProxyStatus::moved_by_switchover).collect();
+            let proxies = api.shared.proxy_statuses_of(|_| true);
+            let moved: Vec<String> = proxies.iter().filter_map(ProxyStatus::moved_by_switchover).collect();
             if !moved.is_empty() {
                 said += &format!(". These clients would move to the new primary: {}", moved.join(", "));
             }
             let interrupted: Vec<String> =
-                status.proxies.iter().filter_map(ProxyStatus::interrupted_by_switchover).collect();
+                proxies.iter().filter_map(ProxyStatus::interrupted_by_switchover).collect();
             if !interrupted.is_empty() {
                 said += &format!(
                     ". These clients would get an error unless they finish first: {}",
