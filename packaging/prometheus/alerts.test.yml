@@ -184,6 +184,19 @@ tests:
           - { labels: '{alertname="TanistRestoreUnproven",cluster="full"}', value: 1 }
           - { labels: '{alertname="TanistRestoreUnproven",cluster="late"}', value: 1 }
 
+  - name: damaged backups and a failed expiry
+    interval: 1m
+    input_series:
+      - { series: 'tanist_role{cluster="shop",node="n1",role="leader"}', values: '1x60' }
+      - { series: 'tanist_problem{cluster="shop",node="n1",code="TAN1078"}', values: '1x60' }
+      - { series: 'tanist_problem{cluster="shop",node="n1",code="TAN1081"}', values: '1x60' }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 31m
+        exp_samples:
+          - { labels: '{alertname="TanistBackupDamaged"}', value: 1 }
+          - { labels: '{alertname="TanistBackupWarning"}', value: 1 }
+
   - name: an idle database, a brief archiving failure and the outdated view of a partitioned standby
     interval: 1m
     input_series:

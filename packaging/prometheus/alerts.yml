@@ -205,6 +205,32 @@ groups:
             The repository lacks a WAL file or a usable backup. Run 'tanist backup now --full'. 'tanist backup
             list' shows what can still be restored.
 
+      - alert: TanistBackupDamaged
+        expr: >-
+          max by (cluster) (
+            tanist_problem{code="TAN1078"} and on (cluster, node) tanist_role{role="leader"} == 1
+          )
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The database or the backup repository of cluster {{ $labels.cluster }} has damaged files"
+          description: >-
+            Run 'tanist status' for the files and the remedy. 'tanist backup list' shows what can be restored.
+
+      - alert: TanistBackupWarning
+        expr: >-
+          max by (cluster, code) (
+            tanist_problem{code=~"TAN10(77|79|80|81|82)"} and on (cluster, node) tanist_role{role="leader"} == 1
+          )
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The backups of cluster {{ $labels.cluster }} need attention ({{ $labels.code }})"
+          description: >-
+            pgBackRest has warned, expiry has failed, or a member cannot use the repository. Run 'tanist status'.
+
       - alert: TanistBackupMissing
         expr: >-
           max by (cluster) (

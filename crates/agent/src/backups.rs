@@ -1,11 +1,16 @@
 //! Backups and restore tests. `failover::backup` decides, and the crate `backup` drives pgBackRest.
 //!
 //! All work runs on a thread of its own, and no action waits for it. `server` derives what PostgreSQL and the
-//! actions need. `periodic` and `jobs` are the tasks, `calls` answers other agents, and `service` is what they share.
+//! actions need. `periodic`, `backlog` and `jobs` are the tasks, and `calls` answers other agents. They use
+//! `restore_test`, `retention` and `proposal`, and share `service`.
 
+pub(crate) mod backlog;
 pub(crate) mod calls;
 mod jobs;
 mod periodic;
+mod proposal;
+mod restore_test;
+mod retention;
 pub(crate) mod server;
 pub(crate) mod service;
 
@@ -21,6 +26,9 @@ pub(crate) async fn start(service: Arc<BackupService>) {
     runtime().spawn(periodic::keep_configured(service.clone()));
     runtime().spawn(periodic::watch_repository(service.clone()));
     runtime().spawn(periodic::watch_access(service.clone()));
+    runtime().spawn(backlog::limit(service.clone()));
+    runtime().spawn(backlog::stop_uploads(service.clone()));
+    runtime().spawn(backlog::archive_kept(service.clone()));
     for job in [Job::Backup, Job::Verify] {
         runtime().spawn(jobs::run(service.clone(), job));
     }

@@ -90,6 +90,10 @@ pub enum BackupCall {
     List,
     /// The `Progress` of the attempt that runs there, or `null`.
     Progress(Job),
+    /// A salted digest of the key in `file`: a `Result<String, String>`.
+    KeyFingerprint { file: String, salt: u64 },
+    /// On the primary, holds or releases a backup: a `Result<(), String>`.
+    Hold { label: String, is_held: bool },
 }
 
 /// A step in checking a repository. The probe file shows whether a directory is shared.

@@ -16,7 +16,7 @@ use store::Store;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
 
-use crate::actions::context::{ActionContext, ReplicaSources};
+use crate::actions::context::ActionContext;
 use crate::actions::hooks::HookRunner;
 use crate::actions::routing::RoutePublisher;
 use crate::actions::shutdown::ShutdownHandler;
@@ -121,7 +121,7 @@ pub async fn run(
         routing: Arc::new(RoutePublisher::new(view.clone(), shared.clone(), subscribers)),
         durable_state,
         hooks: HookRunner::begin(&config, &store),
-        replica: Arc::new(ReplicaSources::new(archive::replica_methods(&config.replica))),
+        replica: archive::replica_methods(&config.replica),
         initdb,
         resolves_upstream: config.is_declared(),
         disk,

@@ -31,7 +31,7 @@ use problems::{
 };
 
 use crate::routes::REPORT_AGE_MS_MAX;
-pub use backups::{add_backups, broken_chain};
+pub use backups::{add_backups, broken_chain, damage_advice};
 pub use member_problems::of_proxy as proxy_problem;
 
 /// A standby that has replayed all it received and lacks more than this does not know its delay.

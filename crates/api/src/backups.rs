@@ -1,6 +1,6 @@
 //! Backups: what a repository can restore, and the runs that take backups and test restores.
 
-use cluster::backup::{Job, Outcome, Repository};
+use cluster::backup::{Details, Job, Outcome, Repository};
 use cluster::{ClusterState, NodeId};
 use failover::backup::{Backup, BackupStatus, Coverage, Gap, Timestamp, Window, due_ms};
 use schemars::JsonSchema;
@@ -19,7 +19,7 @@ pub struct BackupList {
     pub backups: Vec<BackupEntry>,
     /// The periods that can be restored.
     pub windows: Vec<RestoreWindow>,
-    /// The places where archived WAL is missing.
+    /// The places where archived WAL is missing or damaged.
     pub gaps: Vec<ArchiveGap>,
     /// Why the newest archived WAL cannot be restored; null if it can.
     pub broken_chain: Option<String>,
@@ -36,8 +36,15 @@ pub struct BackupEntry {
     pub label: String,
     /// True for a full backup, false for one that depends on another.
     pub full: bool,
-    /// `usable`, `abandoned` (it contains WAL that a failover discarded) or `missing-wal`.
+    /// `usable`, `abandoned` (it contains WAL that a failover discarded), `missing-wal`, `damaged` (in the
+    /// repository) or `checksum-errors` (in the database).
     pub status: String,
+    /// Whether it records only the changes since the previous backup.
+    #[serde(default)]
+    pub incremental: bool,
+    /// Whether it is exempt from expiry.
+    #[serde(default)]
+    pub held: bool,
     /// Timeline on which it was taken.
     pub timeline: u32,
     /// WAL position at which its recovery starts.
@@ -80,6 +87,15 @@ pub struct ArchiveGap {
     pub to_lsn: String,
 }
 
+/// The result of holding or releasing a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupHold {
+    /// Name of the backup.
+    pub label: String,
+    /// Whether it is now exempt from expiry.
+    pub held: bool,
+}
+
 /// Request body of `POST /v1/backups/runs`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
@@ -109,6 +125,13 @@ pub struct BackupRun {
     pub duration_ms: Option<u64>,
     /// Error of the last failed attempt, beginning with its code. It is also set during a retry.
     pub error: Option<String>,
+    /// Invalid pages or damaged repository files that the run found, although it completed.
+    pub damage: Option<String>,
+    /// The first warnings of a completed run.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+    /// The part of a successful restore test that restored the files and replayed the WAL, in milliseconds.
+    pub restore_ms: Option<u64>,
 }
 
 /// The state of a backup or a restore test.
@@ -143,7 +166,7 @@ impl BackupList {
             timeline: coverage.lineage.timeline.0,
             backups: coverage.backups.iter().map(|(backup, status)| entry(backup, *status)).collect(),
             windows: coverage.windows.iter().map(RestoreWindow::from).collect(),
-            gaps: coverage.gaps.iter().map(gap).collect(),
+            gaps: coverage.unexpected_gaps().map(gap).collect(),
             broken_chain: coverage.broken_chain(),
             ..Self::default()
         }
@@ -180,13 +203,19 @@ impl BackupRun {
             Outcome::Running(claim) => {
                 Self { state: RunState::Running, runner: Some(claim.runner.clone()), ..run }
             }
-            Outcome::Succeeded(success) => Self {
-                state: RunState::Succeeded,
-                runner: Some(success.runner.clone()),
-                label: Some(success.label.clone()),
-                duration_ms: Some(success.duration_ms),
-                ..run
-            },
+            Outcome::Succeeded(success) => {
+                let Details { damage, warnings, restore_ms } = success.details.clone().unwrap_or_default();
+                Self {
+                    state: RunState::Succeeded,
+                    runner: Some(success.runner.clone()),
+                    label: Some(success.label.clone()),
+                    duration_ms: Some(success.duration_ms),
+                    damage,
+                    warnings,
+                    restore_ms,
+                    ..run
+                }
+            }
             Outcome::Failed(failure) => Self {
                 state: RunState::Failed,
                 runner: Some(failure.runner.clone()),
@@ -203,6 +232,8 @@ fn entry(backup: &Backup, status: BackupStatus) -> BackupEntry {
         label: backup.label.clone(),
         full: backup.full,
         status: status.to_string(),
+        incremental: backup.label.ends_with('I'),
+        held: backup.is_held,
         timeline: backup.timeline.0,
         start_lsn: backup.start_lsn.to_string(),
         stop_lsn: backup.stop_lsn.to_string(),

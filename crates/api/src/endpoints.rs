@@ -20,7 +20,7 @@ use std::marker::PhantomData;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
-use crate::backups::{BackupBody, BackupList, BackupRun};
+use crate::backups::{BackupBody, BackupHold, BackupList, BackupRun};
 use crate::certificates::{self, ProxyCertificate, RotateCertificatesBody, RotateSecretsBody};
 use crate::diagnostics::Diagnostics;
 use crate::history::HistoryEntry;
@@ -231,6 +231,10 @@ endpoints! {
     start_backup: POST "/v1/backups/runs" (BackupBody) -> BackupRun;
     /// Returns the progress or result of a backup.
     show_backup_run: GET "/v1/backups/runs/{id}" [id] -> BackupRun { access: Reader };
+    /// Exempts a backup from expiry.
+    hold_backup: PUT "/v1/backups/holds/{label}" [label] -> BackupHold { reads_repository: true };
+    /// Lets a held backup expire again.
+    release_backup: DELETE "/v1/backups/holds/{label}" [label] -> BackupHold { reads_repository: true };
     /// Requests a restore test.
     start_restore_test: POST "/v1/backups/restore-tests" -> BackupRun;
     /// Returns the progress or result of a restore test.

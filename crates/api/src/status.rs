@@ -104,6 +104,8 @@ pub struct BackupSummary {
     pub last_verified_ms: Option<u64>,
     /// Duration of that test, in milliseconds.
     pub verify_duration_ms: Option<u64>,
+    /// The part of that test that restored the files and replayed the WAL, in milliseconds; null if unknown.
+    pub restore_duration_ms: Option<u64>,
 }
 
 /// Status of the responding agent's connection to etcd.

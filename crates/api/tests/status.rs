@@ -278,8 +278,14 @@ impl HealthyCluster {
     /// The last backup, archived segment and restore test are from hours 1, 2 and 3.
     fn with_backups() -> HealthyCluster {
         let mut cluster = HealthyCluster::new();
-        let success =
-            |at_ms| Success { run: 1, runner: node("n1"), label: "F".into(), at_ms, duration_ms: 7 };
+        let success = |at_ms| Success {
+            run: 1,
+            runner: node("n1"),
+            label: "F".into(),
+            at_ms,
+            duration_ms: 7,
+            details: None,
+        };
         cluster.state.settings.backup.repository = "/backups".into();
         cluster.state.backups.backup.last_success = Some(success(HOUR_MS));
         cluster.state.backups.verify.last_success = Some(success(3 * HOUR_MS));

@@ -18,7 +18,7 @@ const NO_STANZA: &str = "no backups were found there. Use the value of backup.re
 
 impl Pgbackrest {
     /// Checks the program, and that the repository is reachable, writable, not full and not another cluster's.
-    /// For S3, `pgdata` must have a control file.
+    /// For an object store, `pgdata` must have a control file.
     ///
     /// # Errors
     /// `NotInstalled`, `UnsupportedMajor`, `Repository`, `OtherCluster`, `NoRoom`.
@@ -26,6 +26,10 @@ impl Pgbackrest {
         self.check_version().await?;
         self.check_major(pgdata).await?;
         self.check_owner().await?;
+        if !self.stanza.is_empty() {
+            // This fails if the key is wrong.
+            self.info(&[]).await?;
+        }
         let Repository::Directory(path) = repository else { return self.check_bucket(pgdata).await };
         if Path::new(path).starts_with(pgdata) {
             return Err(Error::Repository("it is inside the data directory".into()));
@@ -44,7 +48,7 @@ impl Pgbackrest {
         written.and(self.remove_probe(repository, &token).await)
     }
 
-    /// Writes a file for [`Self::check_probe`] on the other members. Does nothing for S3.
+    /// Writes a file for [`Self::check_probe`] on the other members. Does nothing for an object store.
     ///
     /// # Errors
     /// `Repository`.
@@ -97,8 +101,24 @@ impl Pgbackrest {
         Ok(())
     }
 
+    /// Checks that the stanza, if it exists, is that of the database `system_id`.
+    ///
+    /// # Errors
+    /// `OtherCluster`, `Repository`.
+    pub async fn check_database(&self, system_id: u64) -> Result<()> {
+        let other = self
+            .info(&[])
+            .await?
+            .database(None)
+            .map(|database| database.system_id)
+            .filter(|id| *id != system_id);
+        other.map_or(Ok(()), |id| Err(Error::OtherCluster(format!("system identifier {id}"))))
+    }
+
+    /// An existing stanza may share its repository with others, but none is created beside them.
     pub(crate) async fn check_owner(&self) -> Result<()> {
-        let other = self.stanzas().await?.into_iter().find(|stanza| *stanza != self.stanza);
+        let stanzas = self.stanzas().await?;
+        let other = stanzas.first().filter(|_| !stanzas.contains(&self.stanza));
         other.map_or(Ok(()), |stanza| Err(Error::OtherCluster(format!("stanza {stanza}"))))
     }
 
@@ -118,7 +138,7 @@ impl Pgbackrest {
         Ok(())
     }
 
-    /// Creates and deletes a stanza, because pgBackRest reserves `repo-put` for internal use.
+    /// Creates and deletes a stanza, which takes all the permissions that backups need.
     async fn check_bucket(&self, pgdata: &Path) -> Result<()> {
         let (probe, pgdata) =
             (Self { stanza: process::unique(PROBE), ..self.clone() }, pgdata_option(pgdata));

@@ -41,7 +41,7 @@ pub enum Error {
     /// The repository belongs to another cluster.
     #[error(
         "TAN1014: the repository holds the backups of another cluster ({0}). Use an empty directory or \
-         another prefix"
+         another prefix, or name this server's own stanza in backup.stanza"
     )]
     OtherCluster(String),
     /// A file system has too little free space.
@@ -50,7 +50,7 @@ pub enum Error {
     /// The repository directory is not shared.
     #[error(
         "TAN1016: the directory {0} is not shared: a file written by another member is not visible \
-         here. Mount the same file system on every data member, or use S3"
+         here. Mount the same file system on every data member, or use an object store"
     )]
     NotShared(PathBuf),
     /// A pgBackRest command failed.
@@ -95,4 +95,78 @@ pub enum Error {
     /// The restored database failed its checks.
     #[error("TAN1025: the restored database failed its checks: {0}")]
     TestFailed(String),
+    /// The manifest of this backup cannot be read.
+    #[error(
+        "TAN1008: the manifest of backup {0} is damaged or missing. A restore can start from another with --backup"
+    )]
+    Manifest(String),
+    /// pgBackRest would write a manifest that it cannot read.
+    #[error("TAN1033: pgBackRest cannot back up the database {0:?}, whose name has a line break. Rename it")]
+    DatabaseName(String),
+    /// The key file cannot be used.
+    #[error("TAN1027: could not use the key file {0}: {1}")]
+    KeyFile(PathBuf, String),
+    /// The key does not fit the repository.
+    #[error(
+        "TAN1028: {0}. Use the key file with which the repository was created (backup.key_file or --key-file)"
+    )]
+    Key(&'static str),
+    /// The options file cannot be used.
+    #[error("TAN1029: could not use the options file {0}: {1}")]
+    Options(PathBuf, String),
+    /// The cluster has backups in a stanza that is not there.
+    #[error(
+        "TAN1030: the repository lacks stanza {0}, which holds this cluster's backups. Mount its file system; if the \
+         backups are lost, reset backup.repository and set it again"
+    )]
+    StanzaMissing(String),
+}
+
+impl Error {
+    /// Whether a restore that failed in this way can continue once the cause is removed.
+    #[must_use]
+    pub fn is_temporary(&self) -> bool {
+        if let Self::Failed(_, why) | Self::Recovery(why) = self {
+            return !reports_damage(why);
+        }
+        matches!(
+            self,
+            Self::Repository(_)
+                | Self::Postgres(_)
+                | Self::Os(_)
+                | Self::Credentials(..)
+                | Self::KeyFile(..)
+                | Self::Options(..)
+                | Self::Key(_)
+                | Self::Stanza(_)
+                | Self::StanzaMissing(_)
+        )
+    }
+}
+
+/// Whether an error of pgBackRest or PostgreSQL means that a file was read and is invalid.
+pub(crate) fn reports_damage(message: &str) -> bool {
+    // pgBackRest uses the same codes for an invalid certificate or response. Status 416 shows a truncated file.
+    if concerns_connection(message) {
+        return message.contains("failed with 416");
+    }
+    [
+        "[026]",
+        "[029]",
+        "[095]",
+        "[29]",
+        "[95]",
+        "[FormatError]",
+        "[ChecksumError]",
+        "[JsonFormatError]",
+        "[CryptoError]",
+        "resource manager data checksum",
+        "has wrong size",
+    ]
+    .iter()
+    .any(|sign| message.contains(sign))
+}
+
+pub(crate) fn concerns_connection(message: &str) -> bool {
+    ["certificate", "HTTP", "TLS", "SSL", " xml", "header '"].iter().any(|word| message.contains(word))
 }

@@ -6,8 +6,8 @@
 //!
 //! | Layer | Job |
 //! |---|---|
-//! | `verify` | The marker and the restore test |
-//! | `take`, `restore`, `recovery` | Backups and expiry; restoring files; the private server |
+//! | `verify`, `integrity` | The marker and the restore test; verifying the repository's files |
+//! | `take`, `expire`, `restore`, `recovery` | Backups; retention; restoring files; the private server |
 //! | `check`, `catalog` | Whether a repository can be used; what it holds |
 //! | `config`, `pgbackrest`, `process` | Configuration, command lines, child processes |
 #![forbid(unsafe_code)]
@@ -16,6 +16,8 @@ mod catalog;
 mod check;
 mod config;
 mod error;
+mod expire;
+mod integrity;
 mod pgbackrest;
 mod process;
 mod recovery;
@@ -23,8 +25,9 @@ mod restore;
 mod take;
 mod verify;
 
-pub use catalog::Tablespace;
+pub use catalog::{Scope, Tablespace};
+pub use config::key_fingerprint;
 pub use error::{Error, Result};
-pub use pgbackrest::{Pgbackrest, Report};
+pub use pgbackrest::{Pgbackrest, Report, WARNING};
 pub use recovery::{Purpose, Reached, Recovery};
 pub use verify::{remove_scratch, write_marker};

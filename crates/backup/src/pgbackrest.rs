@@ -1,21 +1,30 @@
 //! The command lines of pgBackRest, and how its commands are run.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster::report::Progress;
+use guard::tree;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use os::RunAs;
 use os::sync::Mutex;
 use postgres::command::watchdog::{STALL_LIMIT, Watchdog};
 use postgres::command::watched;
 
 use crate::error::{Error, Result};
-use crate::process::{self, REQUEST_LIMIT};
+use crate::process::{self, REQUEST_LIMIT, TRANSFER_LIMIT};
 
 /// The first version with annotations.
 const VERSION_MIN: (u32, u32) = (2, 41);
 const ERROR_BYTES_MAX: usize = 2000;
+/// pgBackRest warns of these although it handles them, for example after every failover.
+const ROUTINE_WARNINGS: [&str; 4] =
+    ["enabling delta checksum", "cannot be resumed", "cannot alter", "in backup manifest mapped to"];
+
+/// The kind of a progress report that carries a warning.
+pub const WARNING: &str = "warning";
 
 /// Receives the progress of a long operation.
 pub type Report<'a> = &'a (dyn Fn(Progress) + Sync);
@@ -81,6 +90,23 @@ impl Pgbackrest {
         self.dir.join("pgbackrest.conf")
     }
 
+    /// Ends the uploads of WAL, which outlive their server, and forgets their results. Blocks on local files.
+    pub fn stop_uploads(&self) {
+        kill_workers("--config", &self.config_file(), "archive-push");
+        let _ = std::fs::remove_dir_all(self.spool());
+    }
+
+    pub(crate) fn spool(&self) -> PathBuf {
+        self.dir.join("spool")
+    }
+
+    /// Runs a shell script in which `"$@"` is pgBackRest, and returns its output.
+    pub(crate) async fn script(&self, script: &str, variables: &[(&str, &str)]) -> Result<String> {
+        let mut command = process::background("/bin/sh".as_ref(), 0, self.run_as);
+        command.args(["-ec", script, "sh"]).args(self.command_line()).envs(variables.iter().copied());
+        process::output(command, TRANSFER_LIMIT).await.map_err(Error::Repository)
+    }
+
     pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = process::background(&self.program, 0, self.run_as);
         command.args(&self.command_line()[1..]).args(args);
@@ -90,6 +116,25 @@ impl Pgbackrest {
     /// Runs a short command and returns its output.
     pub(crate) async fn request(&self, args: &[&str], limit: Duration) -> Result<String> {
         process::output(self.command(args), limit).await.map_err(Error::Repository)
+    }
+}
+
+/// Kills the processes of `command` whose `option` is `path`. Those of an asynchronous command have no other link to us.
+pub(crate) fn kill_workers(option: &str, path: &Path, command: &str) {
+    let words = [format!("\0{option}={}\0", path.display()), format!("\0{command}")];
+    let is_ours = |pid: &i32| {
+        let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        words.iter().all(|word| line.contains(word)) && tree::shares_path(*pid, path)
+    };
+    let began = Instant::now();
+    let kill_all = || {
+        tree::all_processes()
+            .filter(is_ours)
+            .flat_map(|pid| kill(Pid::from_raw(pid), Signal::SIGKILL))
+            .count()
+    };
+    while kill_all() > 0 && began.elapsed() < tree::KILL_LIMIT {
+        std::thread::sleep(Duration::from_millis(10));
     }
 }
 
@@ -104,14 +149,22 @@ pub(crate) async fn copy(name: &'static str, mut command: Command, report: Repor
             if error.len() < ERROR_BYTES_MAX {
                 error.extend([line, "\n"]);
             }
+        } else if let Some((_, warning)) = line.split_once("WARN: ") {
+            if !ROUTINE_WARNINGS.iter().any(|routine| warning.contains(routine)) {
+                report(watched::progress(WARNING, None, warning));
+            }
         } else if let Some(percent) = percent(line) {
+            watchdog.set_waiting(false);
             if reported.lock().replace(percent) != Some(percent) {
                 report(watched::progress(name, Some(percent), "copying files"));
             }
         } else if line.contains("INFO: ") {
             // pgBackRest limits these waits itself.
-            let waits =
-                [("backup begins after", "waiting for a checkpoint"), ("wait for all WAL", "archiving WAL")];
+            let waits = [
+                ("backup begins after", "waiting for a checkpoint"),
+                ("wait for all WAL", "archiving WAL"),
+                ("check archive for", "archiving WAL"),
+            ];
             let wait = waits.iter().find(|(words, _)| line.contains(words));
             watchdog.set_waiting(wait.is_some());
             if let Some((_, detail)) = wait {

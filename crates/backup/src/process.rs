@@ -13,6 +13,11 @@ pub(crate) const REQUEST_LIMIT: Duration = Duration::from_secs(20);
 /// Longest that listing the archive, or transferring a few of its files, may take.
 pub(crate) const TRANSFER_LIMIT: Duration = Duration::from_secs(600);
 
+/// How long a restore waits for an unavailable repository. It is below the limit for a stalled server.
+pub(crate) const OUTAGE_LIMIT: Duration = Duration::from_secs(300);
+/// Requests that one operation makes at a time.
+pub(crate) const REQUESTS_MAX: usize = 16;
+
 /// A command with a niceness `nice` above the server's. A child would otherwise inherit the agent's priority
 /// and its protection from the OOM killer, which would then choose the member's server first.
 pub(crate) fn background(program: &Path, nice: i32, run_as: RunAs) -> Command {

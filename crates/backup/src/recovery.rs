@@ -5,6 +5,7 @@
 //!
 //! The guard finds the member's server by its working directory and cgroup, and this one shares neither.
 
+mod dropped;
 mod files;
 mod log;
 
@@ -28,7 +29,7 @@ use tokio::process::Child;
 use tokio::time::sleep;
 
 use crate::error::{Error, Result};
-use crate::pgbackrest::{Pgbackrest, Report};
+use crate::pgbackrest::{Pgbackrest, Report, WARNING};
 use crate::process;
 pub use files::Purpose;
 pub(crate) use files::remove_tree;
@@ -50,6 +51,8 @@ pub struct Reached {
     pub lsn: Lsn,
     /// When the last replayed transaction ended, as PostgreSQL prints it in UTC.
     pub last_commit: Option<String>,
+    /// What the operator should know about the state at the target, in sentences.
+    pub notices: Vec<String>,
 }
 
 /// The server of one restore. Unless its purpose is [`Purpose::Pause`], it ends with this value or process.
@@ -82,7 +85,8 @@ impl Recovery {
     pub async fn prepare(&self, source: &Pgbackrest, plan: &RestorePlan, purpose: Purpose) -> Result<()> {
         self.files.remove_generated_settings()?;
         self.files.inherit_settings(purpose, &self.programs).await?;
-        self.files.prepare(source, plan, purpose, &self.programs)
+        let next_xid = dropped::next_xid(&self.files, &self.programs).await;
+        self.files.prepare(source, plan, purpose, &self.programs, next_xid)
     }
 
     /// Starts the server unless it runs, and waits for as long as recovery advances. Sessions are then
@@ -91,18 +95,44 @@ impl Recovery {
     /// # Errors
     /// `TargetNotReached`, `ReplayedTablespace`, `Recovery`.
     pub async fn reach_target(&mut self, report: Report<'_>) -> Result<Reached> {
-        let state = self.files.state()?;
         for _ in 0..STARTS_MAX {
+            let state = self.files.state()?;
             let pid = match self.postmaster() {
                 Some(pid) => pid,
                 None => self.start(state.purpose).await?,
             };
-            if let Some(reached) = while_advancing(pid, self.replay(&state, report)).await? {
+            if let Some(mut reached) = while_advancing(pid, self.replay(&state, report)).await? {
+                let files = self.files.clone();
+                off_loop(move || {
+                    files.stop_fetching();
+                    Ok(())
+                })
+                .await?;
+                reached.notices = dropped::undo(&self.connect(sql::DATABASE).await?, state.next_xid).await?;
                 self.files.save(&State { reached: Some(reached.lsn), ..state })?;
                 return Ok(reached);
             }
         }
         Err(self.log().failure())
+    }
+
+    /// Ends the server of an interrupted restore, and returns whether [`Self::reach_target`] can continue its recovery.
+    /// If not, the files must be restored and prepared again.
+    ///
+    /// # Errors
+    /// `Recovery`, `Os`.
+    pub async fn suspend(&mut self) -> Result<bool> {
+        self.shut_down(Signal::SIGQUIT).await?;
+        if !self.files.is_recovering() {
+            return self.discard().await.map(|()| false);
+        }
+        let files = self.files.clone();
+        Ok(off_loop(move || {
+            files.kill_processes();
+            files.stop_fetching();
+            Ok(true)
+        })
+        .await?)
     }
 
     /// The directory of its socket, which only root and the server's user can enter.
@@ -184,17 +214,26 @@ impl Recovery {
         loop {
             let (is_running, log) = (self.postmaster().is_some(), self.log());
             if !is_running {
+                if let Some(lsn) = log.uncommitted_drop() {
+                    return self.files.stop_before(lsn).map(|()| None);
+                }
                 // This host may lack a library or the memory, and the data can usually be recovered without.
                 if !log.began_recovery() && self.files.drop_inherited_settings()? {
                     let detail = format!("starting without the settings of the source: {}", log.cause());
-                    report(progress("warning", None, &detail));
+                    report(progress(WARNING, None, &detail));
                     return Ok(None);
                 }
                 return if log.needs_more_prepared_transactions() { Ok(None) } else { Err(log.failure()) };
             }
-            if let Some(segment) = log.last_segment().filter(|segment| *segment != reported) {
-                report(progress("recovery", None, &format!("replaying WAL segment {segment}")));
-                reported = segment.to_string();
+            let step = match log.outage() {
+                Some(why) => Some(progress("waiting", None, why)),
+                None => log
+                    .last_segment()
+                    .map(|name| progress("recovery", None, &format!("replaying WAL segment {name}"))),
+            };
+            if let Some(step) = step.filter(|step| step.detail != reported) {
+                reported.clone_from(&step.detail);
+                report(step);
             }
             let has_stopped = log.stopped_at_target() || state.reached.is_some();
             if (log.is_ready() || state.reached.is_some())
@@ -202,11 +241,7 @@ impl Recovery {
             {
                 // Before version 13, PostgreSQL promotes without an error when the WAL ends too early.
                 let is_at_end = state.end_after.is_some_and(|lsn| reached.lsn > lsn);
-                return if has_stopped || is_at_end {
-                    Ok(Some(reached))
-                } else {
-                    Err(Error::TargetNotReached)
-                };
+                return if has_stopped || is_at_end { Ok(Some(reached)) } else { Err(log.ended_early()) };
             }
             sleep(POLL).await;
         }
@@ -225,6 +260,7 @@ impl Recovery {
         Ok(rows.first().map(|row| Reached {
             lsn: state.reached.or_else(|| sql::read(row, "lsn")).unwrap_or(Lsn(0)),
             last_commit: sql::read(row, "time"),
+            notices: Vec::new(),
         }))
     }
 

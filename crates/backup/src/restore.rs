@@ -5,21 +5,26 @@ use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use failover::backup::RestorePlan;
 use os::durable;
+use postgres::command::watched::progress;
 use postgres::{HostCapabilities, Programs};
 
 use crate::catalog::Tablespace;
 use crate::config::pgdata_option;
 use crate::error::{Error, Result};
 use crate::pgbackrest::{Pgbackrest, Report, copy};
+use crate::process::OUTAGE_LIMIT;
 
 /// Room for the first WAL that recovery reads.
 const WAL_BYTES: u64 = 64 << 20;
+const ATTEMPTS_MAX: u32 = 3;
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Pgbackrest {
-    /// The checks of [`Self::restore`], which write nothing.
+    /// The checks that precede [`Self::restore`]. They write nothing.
     ///
     /// # Errors
     /// `NotEmpty`, `NoRoom`, `WrongMajor`, `Repository`.
@@ -48,32 +53,53 @@ impl Pgbackrest {
         }
     }
 
-    /// Restores the backup of `plan` into empty directories; a [`crate::Recovery`] must follow. `tablespaces`
-    /// are all those of [`Self::tablespaces`]. After a failure, the caller removes what was written.
+    /// Restores the backup of `plan` into directories that have passed [`Self::check_restore`]; a [`crate::Recovery`] must
+    /// follow. `tablespaces` are all those of [`Self::tablespaces`]. It waits during an outage of the repository, and
+    /// a repeated call keeps the files that are complete.
     ///
     /// # Errors
-    /// As [`Self::check_restore`]; `Failed`.
+    /// `Failed`, `Os`.
     pub async fn restore(
         &self,
         plan: &RestorePlan,
         pgdata: &Path,
         tablespaces: &[Tablespace],
-        programs: &Programs,
         report: Report<'_>,
     ) -> Result<()> {
-        self.check_restore(plan, pgdata, tablespaces, programs).await?;
         for dir in directories(pgdata, tablespaces) {
             durable::make_dir(dir, 0o700, self.run_as)?;
         }
-        let set = format!("--set={}", plan.backup.label);
-        // Recent versions would check the backup against the latest timeline, which may be abandoned.
-        // `Recovery` replaces the recovery settings that this writes.
-        let mut command =
-            self.command(&["restore", "--target-timeline=current", &set, &pgdata_option(pgdata)]);
-        for Tablespace { oid, destination, .. } in tablespaces {
-            command.arg(format!("--tablespace-map={oid}={}", destination.display()));
+        let attempt = || {
+            // Recent versions would check the backup against the latest timeline, which may be abandoned.
+            // `Recovery` replaces the recovery settings that this writes.
+            let mut command = self.command(&["restore", "--target-timeline=current", &pgdata_option(pgdata)]);
+            command
+                .arg(format!("--set={}", plan.backup.label))
+                .args(require_empty(pgdata).is_err().then_some("--delta"));
+            for Tablespace { oid, destination, .. } in tablespaces {
+                command.arg(format!("--tablespace-map={oid}={}", destination.display()));
+            }
+            copy("restore", command, report)
+        };
+        for _ in 1..ATTEMPTS_MAX {
+            match attempt().await {
+                Err(why) if why.is_temporary() => self.wait_for_repository(why, report).await?,
+                result => return result,
+            }
         }
-        copy("restore", command, report).await
+        attempt().await
+    }
+
+    async fn wait_for_repository(&self, cause: Error, report: Report<'_>) -> Result<()> {
+        report(progress("waiting", None, &format!("retrying after {cause}")));
+        let began = Instant::now();
+        while self.archive().await.is_err() {
+            if began.elapsed() > OUTAGE_LIMIT {
+                return Err(cause);
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        Ok(())
     }
 }
 

@@ -1,8 +1,8 @@
-//! What the primary writes to the repository: the stanza, backups, and their expiry.
+//! What the primary writes to the repository: the stanza and backups.
 
 use std::path::Path;
 
-use failover::backup::Coverage;
+use failover::backup::BackupStep;
 use postgres::NodeDir;
 use postgres::blocking::off_loop;
 use postgres::sql::{self, SqlConnection};
@@ -12,18 +12,19 @@ use wal::history;
 use crate::catalog::RUN_ANNOTATION;
 use crate::error::{Error, Result};
 use crate::pgbackrest::{Pgbackrest, Report, copy};
-use crate::process::{self, REQUEST_LIMIT, TRANSFER_LIMIT};
+use crate::process::{REQUEST_LIMIT, TRANSFER_LIMIT};
 
 /// Only the newest history files matter, because each one lists all its ancestors.
 const HISTORIES_MAX: usize = 16;
 
 impl Pgbackrest {
     /// Creates the stanza, or upgrades it after a major upgrade, and archives the history files that predate
-    /// archiving. `archive_command` fails until the primary has done this. May be repeated.
+    /// archiving. `archive_command` fails until the primary has done this. May be repeated. If the cluster
+    /// `has_backups`, an empty repository is more likely a missing mount, and nothing is created.
     ///
     /// # Errors
-    /// `NotInstalled`, `OtherCluster`, `Repository`.
-    pub async fn prepare(&self, pgdata: &Path) -> Result<()> {
+    /// `NotInstalled`, `OtherCluster`, `StanzaMissing`, `Repository`.
+    pub async fn prepare(&self, pgdata: &Path, has_backups: bool) -> Result<()> {
         self.check_version().await?;
         self.check_owner().await?;
         let dir = pgdata.to_owned();
@@ -37,6 +38,7 @@ impl Pgbackrest {
             Some(database) if database.is_of(control.major()) => {
                 return Err(Error::OtherCluster(format!("system identifier {}", database.system_id)));
             }
+            None if has_backups => return Err(Error::StanzaMissing(self.stanza.clone())),
             known => {
                 let command = if known.is_some() { "stanza-upgrade" } else { "stanza-create" };
                 self.request(&[command, "--no-online"], REQUEST_LIMIT).await?;
@@ -47,31 +49,40 @@ impl Pgbackrest {
             // Two writers of one file would share its temporary name, so the archiver's are left to it.
             let is_queued = pgdata.join(format!("pg_wal/archive_status/{name}.ready")).exists();
             if !is_queued && !archived.lines().any(|line| line == name) {
-                let path = pgdata.join("pg_wal").join(name).display().to_string();
-                self.request(&["archive-push", &path], REQUEST_LIMIT).await?;
+                self.push(&pgdata.join("pg_wal").join(name)).await?;
             }
         }
         Ok(())
     }
 
-    /// Takes a full or differential backup of the local primary, annotated with `run`. A differential one is
-    /// based on the newest full backup, which the caller must know to be usable.
+    /// Takes the backup that `step` asks for from the local primary, and annotates it with `run`.
     ///
     /// # Errors
-    /// `Failed`, `Postgres`.
+    /// `DatabaseName`, `Failed`, `Postgres`.
     pub async fn backup(
         &self,
         node: &NodeDir,
         port: u16,
-        full: bool,
+        step: BackupStep<'_>,
         run: u64,
         report: Report<'_>,
     ) -> Result<()> {
-        let user = SqlConnection::connect(node, port)
-            .await?
-            .value("name its superuser", "SELECT session_user")
-            .await?;
-        let mut command = self.command(&["backup", if full { "--type=full" } else { "--type=diff" }]);
+        const LINE_BREAK: &str =
+            "SELECT coalesce(min(datname::text), '') FROM pg_database WHERE strpos(datname, chr(10)) > 0";
+        let connection = SqlConnection::connect(node, port).await?;
+        let user = connection.value("name its superuser", "SELECT session_user").await?;
+        let name = connection.value("list its databases", LINE_BREAK).await?;
+        drop(connection);
+        if !name.is_empty() {
+            return Err(Error::DatabaseName(name));
+        }
+        let kind = match step {
+            BackupStep::Record(_) => return Ok(()),
+            BackupStep::Full => "--type=full",
+            BackupStep::Differential => "--type=diff",
+            BackupStep::Incremental => "--type=incr",
+        };
+        let mut command = self.command(&["backup", kind]);
         command.env("PGOPTIONS", sql::options(node)).args([
             format!("--annotation={RUN_ANNOTATION}={run}"),
             format!("--pg1-socket-path={}", node.sockets().display()),
@@ -81,16 +92,13 @@ impl Pgbackrest {
         copy("backup", command, report).await
     }
 
-    /// Removes what is older than the newest `keep_full` usable full backups. `coverage` must be current.
+    /// Archives a WAL file that is not in the queue of PostgreSQL's archiver.
     ///
     /// # Errors
-    /// `Failed`. The next expiry continues the work.
-    pub async fn expire(&self, coverage: &Coverage, keep_full: u32) -> Result<()> {
-        let Some(count) = coverage.retention_full(keep_full) else { return Ok(()) };
-        let command = self.command(&["expire", &format!("--repo1-retention-full={count}")]);
-        process::output(command, TRANSFER_LIMIT * 6)
+    /// `Repository`.
+    pub async fn push(&self, file: &Path) -> Result<()> {
+        self.request(&["archive-push", "--no-archive-async", &file.to_string_lossy()], TRANSFER_LIMIT)
             .await
             .map(drop)
-            .map_err(|why| Error::Failed("expire", why))
     }
 }

@@ -13,6 +13,7 @@ use postgres::command::watched::{self, progress};
 use postgres::sql::{self, SqlConnection};
 use postgres::{NodeDir, Programs, quote};
 use tokio::time::sleep;
+use wal::control_file::ControlFile;
 
 use crate::error::{Error, Result};
 use crate::pgbackrest::{Pgbackrest, Report};
@@ -60,7 +61,8 @@ pub async fn remove_scratch(scratch: &Path, run_as: RunAs) -> Result<()> {
 }
 
 impl Pgbackrest {
-    /// Restores `plan`, and checks that transaction `xid` is committed and that all tables are intact.
+    /// Restores `plan`, and checks that transaction `xid` is committed and that all tables and pages are intact.
+    /// Returns how long the restore took, without the checks.
     /// `scratch` is deleted before and afterward, so it must be a path of Tanist's own. A caller that drops
     /// the future calls [`remove_scratch`].
     ///
@@ -73,33 +75,42 @@ impl Pgbackrest {
         scratch: &Path,
         programs: &Programs,
         report: Report<'_>,
-    ) -> Result<()> {
+    ) -> Result<Duration> {
         remove_scratch(scratch, self.run_as).await?;
         let reserve = RESERVE_BYTES_MIN.max(plan.backup.database_bytes / 10);
         require_room(&[scratch], plan.backup.database_bytes.saturating_add(reserve))?;
         let mut server = server_in(scratch, programs, self.run_as);
         let test = Box::pin(async {
             durable::make_dir(scratch, 0o700, self.run_as)?;
+            let began = Instant::now();
             let mut tablespaces = self.tablespaces(&plan.backup.label).await?;
             for space in &mut tablespaces {
                 space.destination = scratch.join(space.oid.to_string());
             }
-            self.restore(plan, &scratch.join("pgdata"), &tablespaces, programs, report).await?;
+            self.check_restore(plan, &scratch.join("pgdata"), &tablespaces, programs).await?;
+            self.restore(plan, &scratch.join("pgdata"), &tablespaces, report).await?;
             server.prepare(self, plan, Purpose::Test).await?;
             server.reach_target(report).await?;
+            let restore_time = began.elapsed();
             report(progress("check", None, "checking tables and indexes"));
             let pid = server.postmaster().ok_or_else(|| Error::Recovery("the server exited".into()))?;
             let node = NodeDir::with_sockets(scratch, server.sockets())?;
-            let checked = while_advancing(pid, check(&server, &node, xid, programs, self.run_as)).await;
-            checked.map_err(|e| {
+            let checks = async {
+                while_advancing(pid, check(&server, &node, xid, programs, self.run_as)).await?;
+                report(progress("check", None, "checking page checksums"));
+                server.stop().await?;
+                check_pages(&scratch.join("pgdata"), programs, self.run_as).await
+            };
+            checks.await.map(|()| restore_time).map_err(|e| {
                 if let Error::Postgres(cause) = e { Error::TestFailed(cause.to_string()) } else { e }
             })
         });
         let result = tokio::select! {
             result = test => result,
-            result = keep_room(scratch, reserve) => result,
+            Err(why) = keep_room(scratch, reserve) => Err(why),
         };
-        result.and(server.discard().await).and(remove_scratch(scratch, self.run_as).await)
+        let removed = server.discard().await.and(remove_scratch(scratch, self.run_as).await);
+        result.and_then(|restore_time| removed.map(|()| restore_time))
     }
 }
 
@@ -141,6 +152,18 @@ async fn check(
     let watchdog = Watchdog::new(STALL_LIMIT);
     watchdog.set_waiting(true);
     Ok(watched::run("pg_amcheck", command, &watchdog, |_| false).await?)
+}
+
+/// Covers what `pg_amcheck` does not read, such as indexes other than B-trees. The server must be shut down.
+async fn check_pages(pgdata: &Path, programs: &Programs, run_as: RunAs) -> Result<()> {
+    if ControlFile::read(pgdata).map_err(postgres::Error::from)?.checksum_version == 0 {
+        return Ok(());
+    }
+    let name = if programs.version.major() < 12 { "pg_verify_checksums" } else { "pg_checksums" };
+    let mut command = process::background(&programs.path(name), 0, run_as);
+    command.arg("-D").arg(pgdata);
+    Ok(watched::run(name, command, &Watchdog::counting_reads(STALL_LIMIT), |line| !line.starts_with(name))
+        .await?)
 }
 
 /// Reads every value of every table, where `pg_amcheck` is not available.

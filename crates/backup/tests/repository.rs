@@ -5,9 +5,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use backup::{Error, Pgbackrest, Purpose, Recovery};
-use cluster::backup::{Marker, Repository};
-use failover::backup::{PlanError, RestorePlan, Target};
+use backup::{Error, Pgbackrest, Purpose, Recovery, Scope};
+use cluster::backup::{BackupSettings, Marker, Repository};
+use failover::backup::{BackupStep, PlanError, RestorePlan, Target};
 use os::{RunAs, durable};
 use postgres::command::command;
 use postgres::quote::setting_line;
@@ -31,7 +31,11 @@ impl Source {
         let programs = Programs::find(Path::new("/usr/lib/postgresql/15/bin")).unwrap();
         let repository = Repository::Directory(dir.path().join("repository").display().to_string());
         let tool = Pgbackrest::new(dir.path().join("it's 100%full"), "main-1", run_as);
-        tool.configure(&repository, "", &node.pgdata(), 1).unwrap();
+        tool.configure(
+            &BackupSettings { repository: repository.to_string(), ..BackupSettings::default() },
+            &node.pgdata(),
+        )
+        .unwrap();
         let source = Self { dir, node, programs, repository, tool };
         source.run("initdb", &["--no-sync", "--wal-segsize=1", "-Upostgres", "pgdata"]);
         let settings = [
@@ -85,7 +89,7 @@ impl Source {
     }
 
     async fn plan(&self, target: &str) -> Result<RestorePlan, PlanError> {
-        let mut catalog = self.tool.catalog().await.unwrap();
+        let mut catalog = self.tool.catalog(Scope::All).await.unwrap();
         let lineage = catalog.lineage(None);
         self.tool.find_commits(&mut catalog, &lineage, &self.programs).await.unwrap();
         catalog.plan(&lineage, &target.parse::<Target>()?, None)
@@ -101,7 +105,8 @@ impl Source {
         let mut server = self.server();
         server.discard().await?;
         let _ = fs::remove_dir_all(self.path("restored"));
-        self.tool.restore(plan, &self.path("restored"), &[], &self.programs, &drop).await?;
+        self.tool.check_restore(plan, &self.path("restored"), &[], &self.programs).await?;
+        self.tool.restore(plan, &self.path("restored"), &[], &drop).await?;
         server.prepare(&self.tool, plan, purpose).await?;
         server.reach_target(&drop).await?;
         Ok(self.sql_at(&server.sockets(), "SELECT count(*) FROM t"))
@@ -112,7 +117,7 @@ impl Source {
         let plan = self.plan(name).await.unwrap();
         let result = sendable(self.tool.restore_test(&plan, xid, &scratch, &self.programs, &drop)).await;
         assert!(!scratch.exists());
-        result
+        result.map(drop)
     }
 }
 
@@ -135,7 +140,7 @@ async fn backups_restore_to_each_kind_of_target_and_bad_input_is_refused() {
     bad_repositories(&source).await;
     source.run("pg_ctl", &["start", "-Dpgdata", "-lserver.log"]);
     source.sql("CREATE TABLE t (id int PRIMARY KEY)");
-    sendable(source.tool.backup(&source.node, PORT, true, 7, &drop)).await.unwrap();
+    sendable(source.tool.backup(&source.node, PORT, BackupStep::Full, 7, &drop)).await.unwrap();
     targets(&source).await;
     restore_tests(&source).await;
 }
@@ -168,16 +173,18 @@ async fn bad_repositories(source: &Source) {
     let keys = source.path("keys");
     fs::write(&keys, "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b\n").unwrap();
     fs::set_permissions(&keys, fs::Permissions::from_mode(0o644)).unwrap();
-    let bucket: Repository = "s3://backups/a?endpoint=localhost:1&uri_style=path".parse().unwrap();
-    assert!(matches!(
-        tool.configure(&bucket, keys.to_str().unwrap(), &pgdata, 1),
-        Err(Error::Credentials(..))
-    ));
+    let bucket = BackupSettings {
+        repository: "s3://backups/a?endpoint=localhost:1&uri_style=path".into(),
+        credentials_file: keys.display().to_string(),
+        ..BackupSettings::default()
+    };
+    assert!(matches!(tool.configure(&bucket, &pgdata), Err(Error::Credentials(..))));
 
     let mut other = Pgbackrest { stanza: "main-2".into(), ..tool.clone() };
     assert!(matches!(other.choose_stanza(None).await, Err(Error::Stanza(_))));
-    sendable(tool.prepare(&pgdata)).await.unwrap();
-    tool.prepare(&pgdata).await.unwrap();
+    assert!(matches!(tool.prepare(&pgdata, true).await, Err(Error::StanzaMissing(_))));
+    sendable(tool.prepare(&pgdata, false)).await.unwrap();
+    tool.prepare(&pgdata, true).await.unwrap();
     assert!(matches!(other.check(repository, &pgdata).await, Err(Error::OtherCluster(_))));
     other.choose_stanza(None).await.unwrap();
     assert_eq!(&other, tool);
@@ -226,7 +233,7 @@ async fn targets(source: &Source) {
     assert!(!sockets.exists());
     let altered = fs::read_to_string(source.path("restored/postgresql.auto.conf")).unwrap();
     assert!(altered.contains("listen_addresses") && !altered.contains("restore_command"));
-    let again = source.tool.restore(&plan, &source.path("restored"), &[], &source.programs, &drop).await;
+    let again = source.tool.check_restore(&plan, &source.path("restored"), &[], &source.programs).await;
     assert!(matches!(again, Err(Error::NotEmpty(_))));
 }
 
@@ -259,9 +266,11 @@ async fn restore_tests(source: &Source) {
 
     // A library that is not installed must not prevent a restore.
     source.sql("ALTER SYSTEM SET shared_preload_libraries = absent");
-    source.tool.backup(&source.node, PORT, true, 8, &drop).await.unwrap();
-    let catalog = source.tool.catalog().await.unwrap();
-    source.tool.expire(&catalog.coverage(&catalog.lineage(None)), 1).await.unwrap();
+    source.tool.backup(&source.node, PORT, BackupStep::Full, 8, &drop).await.unwrap();
+    let catalog = source.tool.catalog(Scope::All).await.unwrap();
+    let coverage = catalog.coverage(&catalog.lineage(None));
+    let expiry = coverage.expiry(&BackupSettings { keep_full: 1, ..BackupSettings::default() }, None, 0);
+    source.tool.expire(&coverage, &expiry).await.unwrap();
     assert_eq!(source.tool.backups().await.unwrap(), catalog.backups[1..]);
     let lost = source.marker("lost").await;
     source.restore_test("good", 0).await.unwrap();

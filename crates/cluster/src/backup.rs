@@ -4,11 +4,13 @@ mod repository;
 mod runs;
 mod settings;
 
-pub use repository::{BadRepository, Repository, S3};
+pub use repository::{BadRepository, Bucket, Repository, Service};
 pub use runs::{
-    BackupChange, BackupEvent, Backups, Claim, Failure, Job, JobState, Marker, Outcome, Run, Success,
+    BackupChange, BackupEvent, Backups, Claim, Details, Failure, Job, JobState, Marker, Outcome, Run, Success,
 };
 pub use settings::BackupSettings;
 
 /// The compatibility level that backup settings and runs require.
 pub const BACKUP_LEVEL: u32 = 4;
+/// The compatibility level of Azure, Google Cloud Storage, the warnings of a run and some of the settings.
+pub const EXTENDED_LEVEL: u32 = 5;

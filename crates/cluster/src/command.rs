@@ -7,7 +7,7 @@ use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{BACKUP_LEVEL, BackupChange};
+use crate::backup::{BACKUP_LEVEL, BackupChange, EXTENDED_LEVEL};
 use crate::fleet::{self, Fleet};
 use crate::history::incident::{INCIDENT_LEVEL, Incident};
 use crate::plan::Task;
@@ -298,7 +298,8 @@ impl Change {
         match self {
             Self::SetSettings { settings, .. } => settings.level().unwrap_or(FIRST_LEVEL),
             Self::CarryOut { change, .. } => change.level(),
-            Self::Backup(change) => match **change {
+            Self::Backup(change) => match &**change {
+                BackupChange::Finish { success, .. } if success.details.is_some() => EXTENDED_LEVEL,
                 BackupChange::Request { .. }
                 | BackupChange::Claim { .. }
                 | BackupChange::Finish { .. }

@@ -352,6 +352,8 @@ pub struct ArchiveReport {
     pub failing: bool,
     /// The size of the completed segments that wait to be archived.
     pub pending_bytes: u64,
+    /// A new primary lacked unarchived segments before this position. A former primary may still have them.
+    pub missing_before: Option<Lsn>,
 }
 
 impl LeaderReport {

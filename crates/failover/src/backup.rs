@@ -4,7 +4,9 @@
 
 mod catalog;
 mod coverage;
+mod damage;
 mod plan;
+mod retention;
 mod schedule;
 #[cfg(test)]
 mod tests;
@@ -12,6 +14,8 @@ mod timestamp;
 
 pub use catalog::{Backup, Catalog, Commit, SegmentRange};
 pub use coverage::{BackupStatus, Coverage, Gap, Window};
+pub use damage::Damage;
 pub use plan::{PlanError, RestorePlan, Target};
-pub use schedule::{BackupStep, Due, Scheduler, backup_step, chain_change, due_ms};
+pub use retention::Expiry;
+pub use schedule::{BackupStep, Due, Scheduler, backup_step, chain_change, due_ms, must_discard_wal};
 pub use timestamp::Timestamp;

@@ -108,7 +108,8 @@ fn names(pgdata: &Path) -> [PathBuf; 2] {
     [name, removed.into()]
 }
 
-fn all_processes() -> impl Iterator<Item = i32> {
+/// The IDs of all processes.
+pub fn all_processes() -> impl Iterator<Item = i32> {
     numbered_entries("/proc")
 }
 

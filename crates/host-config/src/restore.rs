@@ -17,8 +17,15 @@ pub struct RestoreSection {
     /// Where recovery stops.
     /// Limits: a time with a time zone, an LSN, a backup label, the name of a restore point, or `latest`.
     pub to: String,
-    /// File with the S3 credentials, as for `backup.credentials_file`. If unset, the instance role is used.
+    /// File with the credentials, as for `backup.credentials_file`. If unset, the identity of the host or pod is used.
     pub credentials_file: Option<String>,
+    /// File with the passphrase of an encrypted repository.
+    pub key_file: Option<String>,
+    /// File with further pgBackRest options, as for `backup.options_file`.
+    pub options_file: Option<String>,
+    /// Whether to keep the scheduled jobs of extensions from running in the new cluster.
+    #[serde(default)]
+    pub disable_jobs: bool,
     /// The stanza of the source cluster. Required only if the repository has several.
     pub stanza: Option<String>,
     /// Label of the backup to start from. If unset, it is chosen for the target.
@@ -32,6 +39,34 @@ pub struct RestoreSection {
 }
 
 impl RestoreSection {
+    /// The settings with which pgBackRest reads the repository.
+    #[must_use]
+    pub fn access(&self, processes: u32) -> BackupSettings {
+        let [credentials_file, key_file, options_file] =
+            [&self.credentials_file, &self.key_file, &self.options_file]
+                .map(|file| file.clone().unwrap_or_default());
+        BackupSettings {
+            repository: self.repository.clone(),
+            credentials_file,
+            key_file,
+            options_file,
+            processes,
+            ..BackupSettings::default()
+        }
+    }
+
+    /// Whether both describe the same restore, even if they read the repository with other files.
+    #[must_use]
+    pub fn is_same_restore(&self, other: &Self) -> bool {
+        let plain = |section: &Self| Self {
+            credentials_file: None,
+            key_file: None,
+            options_file: None,
+            ..section.clone()
+        };
+        plain(self) == plain(other)
+    }
+
     /// Checks the section against the backup settings of the new cluster. Reads no file.
     ///
     /// # Errors

@@ -23,20 +23,27 @@ use crate::error::{Error, Result};
 pub const ENVIRONMENT: [(&str, &str); 4] =
     [("PATH", "/usr/local/bin:/usr/bin:/bin"), ("LC_ALL", "C"), ("LANG", "C"), ("TZ", "UTC")];
 
-/// The variables with which `nss_wrapper` names a user ID that has no passwd entry.
-const NSS_WRAPPER: [&str; 3] = ["LD_PRELOAD", "NSS_WRAPPER_PASSWD", "NSS_WRAPPER_GROUP"];
+/// Groups of variables that are passed on. None holds a secret.
+const INHERITED: [&[&str]; 3] = [
+    // `nss_wrapper` names a user ID that has no passwd entry.
+    &["LD_PRELOAD", "NSS_WRAPPER_PASSWD", "NSS_WRAPPER_GROUP"],
+    // pgBackRest accesses S3 with the identity of a pod, also in `archive_command`.
+    &["AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE"],
+    &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
+];
 
-/// `ENVIRONMENT`, and the variables of `nss_wrapper` if this process has all of them.
+/// `ENVIRONMENT`, and each group of inherited variables that this process has in full.
 #[must_use]
 pub fn environment() -> Vec<(String, String)> {
     environment_with(|name| std::env::var(name).ok())
 }
 
 fn environment_with(own: impl Fn(&str) -> Option<String>) -> Vec<(String, String)> {
-    let wrapper: Option<Vec<_>> =
-        NSS_WRAPPER.into_iter().map(|name| Some((name.to_string(), own(name)?))).collect();
+    let group = |names: &[&str]| -> Option<Vec<_>> {
+        names.iter().map(|name| Some((name.to_string(), own(name)?))).collect()
+    };
     let fixed = ENVIRONMENT.map(|(name, value)| (name.to_string(), value.to_string()));
-    fixed.into_iter().chain(wrapper.unwrap_or_default()).collect()
+    fixed.into_iter().chain(INHERITED.into_iter().filter_map(group).flatten()).collect()
 }
 
 /// A command of that user with that environment and no input.

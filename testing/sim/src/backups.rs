@@ -79,6 +79,7 @@ struct Simulation {
     network: Vec<(u64, Command)>,
     repository: Repository,
     failing_until_ms: u64,
+    invalid_pages_until_ms: u64,
     /// When the primary's clock last jumped, or another clock took its place.
     steady_since_ms: u64,
     /// For each job, the true times of the first claim of its newest run and of its last successful run.
@@ -129,6 +130,7 @@ impl Simulation {
             network: Vec::new(),
             repository: Repository::default(),
             failing_until_ms: 0,
+            invalid_pages_until_ms: 0,
             steady_since_ms: 0,
             started_ms: [0; 2],
             served_ms: [0; 2],
@@ -196,6 +198,7 @@ impl Simulation {
             5 => self.network.extend(self.network.first().cloned()),
             6 => self.failing_until_ms = until_ms,
             7 => self.hosts[at].server.iter_mut().for_each(Server::skip_segment),
+            10 => self.invalid_pages_until_ms = until_ms,
             8 => self.hosts[at].skew_ms = *self.rng.of(&SKEWS_MS),
             _ => {
                 let request = BackupChange::Request { job: *self.rng.of(&JOBS), full: self.rng.chance(500) };
@@ -309,7 +312,7 @@ impl Simulation {
         let (now_ms, bug, runner) = (self.clock_ms(at), self.bug, self.hosts[at].name.clone());
         let finish = |label, at_ms| {
             let at_ms = if bug == Some(Bug::ResultIsUndated) { 0 } else { at_ms };
-            let success = Success { run: run.id, runner, label, at_ms, duration_ms: STEP_MS };
+            let success = Success { run: run.id, runner, label, at_ms, duration_ms: STEP_MS, details: None };
             Some(Stage::Submit(BackupChange::Finish { job, attempt: run.attempt, success }))
         };
         Ok(match (stage, self.hosts[at].server.as_mut()) {
@@ -325,7 +328,14 @@ impl Simulation {
             (Stage::Start, Some(_)) => self.start_backup(at, run)?,
             (Stage::Copy(backup), Some(server)) => {
                 server.write(now_ms);
-                let backup = Backup { stop_lsn: server.end(), stopped_ms: now_ms, ..backup };
+                let is_faulty = self.now_ms < self.invalid_pages_until_ms;
+                let backup = Backup {
+                    has_invalid_pages: is_faulty,
+                    is_held: self.rng.chance(50),
+                    stop_lsn: server.end(),
+                    stopped_ms: now_ms,
+                    ..backup
+                };
                 server.switch_segment(now_ms);
                 self.repository.archive(server);
                 self.repository.complete(&backup).then_some(Stage::AwaitStandbys(backup))
@@ -359,15 +369,17 @@ impl Simulation {
     fn expire(&mut self, at: usize) -> Result<(), Violation> {
         let Some(server) = &self.hosts[at].server else { return Ok(()) };
         let keep = self.state.settings.backup.keep_full;
-        let count = self.repository.catalog().coverage(&server.lineage).retention_full(keep);
+        let mut expiry = self.repository.catalog().coverage(&server.lineage).expiry(
+            &self.state.settings.backup,
+            None,
+            self.clock_ms(at),
+        );
         let owed = self.repository.safe_full(self.primary()).min(keep);
-        if let Some(count) = count {
-            self.repository.expire(if self.bug == Some(Bug::RetentionCountsAbandoned) {
-                keep
-            } else {
-                count
-            });
+        if self.bug == Some(Bug::RetentionCountsAbandoned) {
+            let full = self.repository.backups.values().rev().filter(|backup| backup.full);
+            expiry.sets = full.skip(keep as usize).map(|backup| backup.label.clone()).collect();
         }
+        self.repository.expire(&expiry);
         require(self.repository.safe_full(self.primary()) >= owed, Violation::Expired)
     }
 
@@ -402,7 +414,7 @@ impl Simulation {
     }
 
     fn play(&mut self) -> Result<(), Violation> {
-        let kinds: Vec<u64> = (0..10).filter(|kind| *kind == 9 || self.rng.chance(600)).collect();
+        let kinds: Vec<u64> = (0..11).filter(|kind| *kind == 9 || self.rng.chance(600)).collect();
         let faults_per_mille = *self.rng.of(&[20, 100, 200]);
         for _ in 0..self.rng.below(FAULTY_STEPS_MAX) {
             if self.rng.chance(faults_per_mille) {

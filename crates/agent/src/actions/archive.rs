@@ -33,6 +33,7 @@ pub(crate) fn replica_methods(config: &ReplicaSection) -> ReplicaMethods {
         limit: config.limit_s.map(Duration::from_secs),
         tablespaces: config.tablespaces.clone(),
         pgbackrest: config.pgbackrest.clone(),
+        prefetches: false,
         restore_command: config.restore_command.clone(),
     }
 }
@@ -48,7 +49,11 @@ pub(crate) async fn keep_position(local: Arc<LocalServer>, shared: Arc<SharedSna
     }
 }
 
-async fn update_position(local: &LocalServer, snapshot: &Snapshot, me: &NodeId) -> postgres::Result<()> {
+pub(super) async fn update_position(
+    local: &LocalServer,
+    snapshot: &Snapshot,
+    me: &NodeId,
+) -> postgres::Result<()> {
     let leader = snapshot.state.ctl.leader.as_ref().map(|leader| &leader.node);
     let Some((report, _)) = leader.and_then(|node| snapshot.reports.get(node)) else { return Ok(()) };
     let Some((server, leading)) = report.server.as_ref().zip(report.leading.as_ref()) else { return Ok(()) };
@@ -59,36 +64,31 @@ async fn update_position(local: &LocalServer, snapshot: &Snapshot, me: &NodeId) 
     } else if leader == Some(me) {
         local.archiver.track_archiving(timeline, server.end).await
     } else {
-        let last_ms = leading.archiving.as_ref().and_then(|archiving| archiving.last_ms);
         local
             .archiver
-            .follow_archiving(leading.archived.map(|lsn| ArchivePosition { timeline, lsn }), last_ms)
+            .follow_archiving(
+                leading.archived.map(|lsn| ArchivePosition { timeline, lsn }),
+                leading.archiving.as_deref(),
+            )
             .await
     }
 }
 
 impl ActionContext {
     /// For a server that is to follow the one at `address`.
-    pub(crate) fn copy_order<'a>(&'a self, address: &'a str) -> CloneParams<'a> {
+    pub(crate) fn copy_order<'a>(&self, address: &'a str, replica: &'a ReplicaMethods) -> CloneParams<'a> {
         let state = self.view.state();
         let timeline = state.election().map_or(Timeline(0), |e| e.tli);
         let (sysid, rate_mb) = (state.sysid, state.settings.clone_rate_mb);
         let is_needed = state.member_id(&self.view.me()).is_some_and(|me| state.is_needed(&me));
         let may_discard = may_discard(self.shared.aged().forecast_input(), &self.view.me());
-        CloneParams {
-            address,
-            timeline,
-            sysid,
-            rate_mb,
-            is_needed,
-            may_discard,
-            replica: self.replica_methods(),
-        }
+        CloneParams { address, timeline, sysid, rate_mb, is_needed, may_discard, replica }
     }
 
     /// Where the archive does not help, the standby is stranded and copied anew, as without one.
     pub(crate) async fn catch_up(&self, term: Term, address: &str) {
-        let params = self.copy_order(address);
+        let replica = self.replica_methods();
+        let params = self.copy_order(address, &replica);
         // Read after the timeline, which is then known to be that of the term that we have promised.
         if self.view.state().ctl.term != term {
             return;
@@ -118,8 +118,10 @@ impl ActionContext {
         }
         // WAL from before the first backup is of no use in the backup repository.
         let has_backup = state.backups.backup.last_success.is_some();
-        let replica = if has_backup { self.replica_methods() } else { &self.replica.configured };
-        let (local, replica, mut agreed) = (self.local.clone(), replica.clone(), self.store.watch());
+        let replica = if has_backup { self.replica_methods() } else { self.replica.clone() };
+        // The search runs backward.
+        let replica = ReplicaMethods { prefetches: false, ..replica };
+        let (local, mut agreed) = (self.local.clone(), self.store.watch());
         self.runtime.spawn(async move {
             tokio::select! {
                 _ = agreed.wait_for(|now| now.ctl.term > state.ctl.term) => {}

@@ -1,6 +1,6 @@
 //! What an action may use, and how it records and reports its progress.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use cluster::election_state::RebuildMethod;
 use cluster::report::Progress;
@@ -40,7 +40,7 @@ pub struct ActionContext {
     /// Commands of the operator's.
     pub hooks: HookRunner,
     /// How copies are made here, and how the WAL archive is read.
-    pub replica: Arc<ReplicaSources>,
+    pub replica: ReplicaMethods,
     /// How the database is created, if this host creates the cluster.
     pub initdb: Arc<InitdbOptions>,
     /// Whether `primary_conninfo` gets an IP address. Only on declared hosts, since others' monitoring may expect a name.
@@ -56,29 +56,19 @@ pub struct ActionContext {
     pub runtime: Handle,
 }
 
-/// The host's `[replica]` section, with and without the backup repository as its WAL archive.
-pub struct ReplicaSources {
-    pub configured: ReplicaMethods,
-    with_repository: OnceLock<ReplicaMethods>,
-}
-
-impl ReplicaSources {
-    pub fn new(configured: ReplicaMethods) -> Self {
-        Self { configured, with_repository: OnceLock::new() }
-    }
-}
-
 impl ActionContext {
     /// WAL is read from the backup repository, unless the host names its own archive or the WAL is another cluster's.
-    pub(crate) fn replica_methods(&self) -> &ReplicaMethods {
-        let (state, configured) = (self.view.state(), &self.replica.configured);
+    pub(crate) fn replica_methods(&self) -> ReplicaMethods {
+        let (state, configured) = (self.view.state(), self.replica.clone());
         if configured.has_archive() || !state.settings.backup.is_enabled() || state.follows.is_some() {
             return configured;
         }
-        self.replica.with_repository.get_or_init(|| ReplicaMethods {
-            pgbackrest: backups::server::pgbackrest(&self.local, &state).command_line(),
-            ..configured.clone()
-        })
+        ReplicaMethods {
+            pgbackrest: backups::server::pgbackrest(&self.local, &state, &state.settings.backup)
+                .command_line(),
+            prefetches: true,
+            ..configured
+        }
     }
 
     pub(crate) fn persist(&self, change: impl FnOnce(&mut ElectionState)) -> Result<()> {

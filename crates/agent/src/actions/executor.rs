@@ -359,7 +359,8 @@ impl ActionContext {
 
     async fn check_clone(&self, leader: &MemberId) -> Result<()> {
         let address = self.upstream_address(leader).await?;
-        let checked = self.local.rebuilder.check_copy(self.copy_order(&address)).await;
+        let checked =
+            self.local.rebuilder.check_copy(self.copy_order(&address, &self.replica_methods())).await;
         // If the server is down, the status goes on showing why.
         if checked.is_err() && self.local.site().guard.status().await?.postmaster.is_some() {
             self.local.failures.note_rebuild(checked.as_ref().err());
@@ -369,11 +370,15 @@ impl ActionContext {
 
     async fn rebuild(&self, leader: &MemberId, how: RebuildMethod) -> Result<()> {
         let address = self.upstream_address(leader).await?;
+        // This keeps unarchived WAL that the primary lacks, before `pg_wal` is replaced.
+        let _ = super::archive::update_position(&self.local, &self.shared.snapshot(), &self.view.me()).await;
         let (rebuilder, progress) = (&self.local.rebuilder, |p| self.report_progress(p));
         let work = async {
             match how {
                 RebuildMethod::Rewind => rebuilder.rewind(&address, self.view.switch_lsn(), progress).await,
-                RebuildMethod::Clone => rebuilder.copy_from(self.copy_order(&address), progress).await,
+                RebuildMethod::Clone => {
+                    rebuilder.copy_from(self.copy_order(&address, &self.replica_methods()), progress).await
+                }
             }
         };
         // The old data may be tried again, unless an operator has asked to replace it.

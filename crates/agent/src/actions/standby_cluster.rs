@@ -41,7 +41,7 @@ impl ActionContext {
     fn order<'a>(&'a self, address: &'a str, server: Option<SourceServer>) -> CloneParams<'a> {
         CloneParams {
             timeline: server.map_or(Timeline(0), |s| s.lineage.timeline),
-            ..self.copy_order(address)
+            ..self.copy_order(address, &self.replica)
         }
     }
 

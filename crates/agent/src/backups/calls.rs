@@ -1,4 +1,4 @@
-//! Calls about backups, on both sides: checking a proposed repository, listing the current one, and progress.
+//! Calls about backups, on both sides: checking a proposed repository, listing the current one, holds and progress.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,17 +6,18 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use api::backups::BackupList;
-use backup::Pgbackrest;
+use backup::Scope;
 use cluster::NodeId;
 use cluster::backup::{BackupSettings, Job, Repository};
 use cluster::command::Kind;
 use cluster::report::Progress;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 
-use super::server;
-use super::service::{BackupError, BackupResult, BackupService, primary_lineage, runtime};
+use super::proposal::check;
+use super::retention;
+use super::service::{BackupError, BackupResult, BackupService, primary_lineage, runtime, timed_out};
 use crate::base::random::random_number;
 use crate::rpc::{BackupCall, CallResult, CheckStep, PeerCall, call_agent_within, to_answer};
 
@@ -51,7 +52,42 @@ pub(crate) async fn check_on_members(service: Arc<BackupService>, settings: Back
         }
         ask_all(&service, writer, call(CheckStep::RemoveProbe)).await;
     }
+    if !settings.key_file.is_empty() {
+        verdicts.extend(compare_keys(&service, &passed, &settings.key_file).await);
+    }
+
     verdicts
+}
+
+/// An empty repository accepts any key, so the members have to compare theirs. Returns only objections.
+async fn compare_keys(service: &Arc<BackupService>, nodes: &[NodeId], file: &str) -> Verdicts {
+    let call = BackupCall::KeyFingerprint { file: file.into(), salt: random_number() };
+    let (mut first, mut verdicts) = (None, Verdicts::new());
+    for node in nodes {
+        let objection = match ask::<Result<String, String>>(service, node, call.clone()).await {
+            Ok(Ok(own)) => {
+                let (other, theirs) = first.get_or_insert((node, own.clone()));
+                (*theirs != own).then(|| BackupError::OtherKey((*other).clone()).to_string())
+            }
+            Ok(Err(why)) => Some(why),
+            Err(why) => Some(BackupError::NoAnswer(why).to_string()),
+        };
+        verdicts.extend(objection.map(|why| (node.clone(), Ok(Some(why)))));
+    }
+    verdicts
+}
+
+/// Has the primary hold or release a backup. The error begins with its code.
+pub(crate) async fn set_hold(
+    service: &Arc<BackupService>,
+    label: String,
+    is_held: bool,
+) -> Result<(), String> {
+    let answer = match &service.store.state().ctl.leader {
+        Some(primary) => ask(service, &primary.node, BackupCall::Hold { label, is_held }).await,
+        None => Err("the cluster has no primary".to_string()),
+    };
+    answer.map_err(|why| BackupError::NoAnswer(why).to_string())?
 }
 
 /// Reads the repository. A witness asks a data member. The error begins with its code.
@@ -79,6 +115,12 @@ pub(crate) async fn answer(service: Arc<BackupService>, call: BackupCall) -> Cal
     let answering = async move {
         match call {
             BackupCall::Progress(job) => to_answer(service.progress(job).lock().clone()),
+            BackupCall::KeyFingerprint { file, salt } => {
+                to_answer(backup::key_fingerprint(&file, salt).map_err(|why| why.to_string()))
+            }
+            BackupCall::Hold { label, is_held } => {
+                to_answer(retention::set_hold(&service, &label, is_held).await.map_err(|why| why.to_string()))
+            }
             BackupCall::List => {
                 let listed =
                     timeout(limit, read_list(&service)).await.unwrap_or_else(|_| Err(timed_out(limit)));
@@ -86,7 +128,7 @@ pub(crate) async fn answer(service: Arc<BackupService>, call: BackupCall) -> Cal
             }
             BackupCall::Check { settings, token, step } => {
                 let has_data = service.local.site().dir.conf("global/pg_control").exists();
-                if !has_data && matches!(settings.repository(), Some(Repository::S3(_))) {
+                if !has_data && matches!(settings.repository(), Some(Repository::Bucket(_))) {
                     return Err("the data directory is not initialized".to_string());
                 }
                 to_answer(
@@ -102,15 +144,11 @@ pub(crate) async fn answer(service: Arc<BackupService>, call: BackupCall) -> Cal
 
 fn limit(call: &BackupCall) -> Duration {
     match call {
-        BackupCall::List => LIST_LIMIT,
+        BackupCall::List | BackupCall::Hold { .. } => LIST_LIMIT,
         BackupCall::Progress(_) => PROGRESS_LIMIT,
         BackupCall::Check { step: CheckStep::Access, .. } => ACCESS_LIMIT,
-        BackupCall::Check { .. } => PROBE_LIMIT,
+        BackupCall::Check { .. } | BackupCall::KeyFingerprint { .. } => PROBE_LIMIT,
     }
-}
-
-fn timed_out(limit: Duration) -> BackupError {
-    BackupError::NoAnswer(format!("timed out after {limit:?}"))
 }
 
 fn data_members(service: &BackupService) -> Vec<NodeId> {
@@ -151,42 +189,16 @@ async fn read_list(service: &BackupService) -> BackupResult<BackupList> {
     let repository = state.settings.backup.repository().ok_or(BackupError::Off)?;
     let pgbackrest = service.configured().await?;
     pgbackrest.check_version().await?;
-    let mut catalog = pgbackrest.catalog().await?;
-    let lineage = primary_lineage(&service.shared.snapshot()).unwrap_or_else(|| catalog.lineage(None));
+    let lineage = primary_lineage(&service.shared.snapshot());
+    let mut catalog = match &lineage {
+        Some(lineage) => service.catalog(&pgbackrest, lineage, Scope::All).await?,
+        None => pgbackrest.catalog(Scope::Settled).await?,
+    };
+    let lineage = lineage.unwrap_or_else(|| catalog.lineage(None));
     pgbackrest.find_commits(&mut catalog, &lineage, &service.local.site().programs).await?;
     let list = BackupList::new(&repository, &pgbackrest.stanza, &catalog.coverage(&lineage));
     if state.backups.backup.last_success.is_some() && list.broken_chain != state.backups.broken_chain {
         service.chain_in_doubt.store(true, Ordering::Relaxed);
     }
     Ok(list.with_schedule(&state, api::times::now_ms()))
-}
-
-/// Uses a configuration of its own, so that archiving to the current repository continues.
-async fn check(
-    service: &BackupService,
-    settings: &BackupSettings,
-    token: u64,
-    step: CheckStep,
-    limit: Duration,
-) -> BackupResult<()> {
-    let (site, token, deadline) = (service.local.site(), token.to_string(), Instant::now() + limit);
-    let repository = settings.repository().ok_or(BackupError::Off)?;
-    let _turn = timeout_at(deadline, service.checking.lock()).await.map_err(|_| timed_out(limit))?;
-    let (dir, pgdata) = (site.dir.dir().join("pgbackrest-check"), site.dir.pgdata());
-    let pgbackrest = Pgbackrest { dir, ..server::pgbackrest(&service.local, &service.store.state()) };
-    let checking = async {
-        match step {
-            CheckStep::Access => {
-                pgbackrest.configure(&repository, &settings.credentials_file, &pgdata, 1)?;
-                pgbackrest.check(&repository, &pgdata).await
-            }
-            CheckStep::WriteProbe => pgbackrest.write_probe(&repository, &token).await,
-            CheckStep::ReadProbe => pgbackrest.check_probe(&repository, &token).await,
-            CheckStep::RemoveProbe => pgbackrest.remove_probe(&repository, &token).await,
-        }
-    };
-    let checked = timeout_at(deadline, checking).await;
-    // Only the first step creates the directory, and the next check removes what is left.
-    let _ = std::fs::remove_dir_all(&pgbackrest.dir);
-    Ok(checked.map_err(|_| timed_out(limit))??)
 }

@@ -5,20 +5,27 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use backup::Scope;
 use cluster::{ClusterState, Lsn};
 use failover::backup::chain_change;
 use tokio::time::{Instant, timeout};
 
+use super::backlog::has_kept_wal;
+use super::retention::EXPIRY_FAILED;
 use super::service::{BackupError, BackupResult, BackupService, primary_lineage};
+use crate::base::random::random_number;
 use crate::base::snapshot::Snapshot;
 
-/// How often the credentials file is read again.
+/// How often the files with the credentials, the key and the options are read again.
 const CREDENTIALS_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a member reads the repository without a particular reason.
 const CHECK_INTERVAL: Duration = Duration::from_secs(900);
 const RETRY_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// A standby warns once its retry interval has grown to this. A listing can fail during an expiry, and a network
+const UNUSABLE: &str = "TAN1077";
+/// The code of the warning that the configuration could not be updated.
+const MISCONFIGURED: &str = "TAN1082";
+/// A member warns once its retry interval has grown to this. A listing can fail during an expiry, and a network
 /// file system can show a new backup late.
 const WARNING_RETRY_INTERVAL: Duration = Duration::from_secs(16);
 
@@ -28,6 +35,10 @@ pub(super) async fn keep_configured(service: Arc<BackupService>) {
     loop {
         let settings = service.store.state().settings.backup.clone();
         log_new(&mut logged, service.configured().await.err(), "could not configure pgBackRest");
+        let warning = logged.as_ref().map(|why| {
+            format!("pgBackRest could not be configured ({why}). Correct the file on that member")
+        });
+        service.local.archiver.set_warning(MISCONFIGURED, warning);
         tokio::select! {
             () = service.wait_until_stored(|state| state.settings.backup != settings) => {}
             () = service.shared.periodic.rest(CREDENTIALS_INTERVAL), if settings.is_enabled() => {}
@@ -37,24 +48,32 @@ pub(super) async fn keep_configured(service: Arc<BackupService>) {
 
 /// Does not wait for `archive_mode`, so that the stanza exists before the first segment is archived.
 pub(super) async fn watch_repository(service: Arc<BackupService>) {
-    let (mut seen, mut logged) = (None, None);
+    let (mut seen, mut logged, mut failed_test) = (None, None, None);
     let (mut due, mut retry) = (Instant::now(), RETRY_INTERVAL_MIN);
     loop {
         service.next_round().await;
         let snapshot = service.shared.snapshot();
         let Some(leading) = service.as_primary(&snapshot) else { continue };
         let state = &snapshot.state;
-        // Each of these may mean that the stanza or a part of the chain is missing.
+        // Each of these may mean that the stanza or a part of the chain is missing, or has returned.
         let failing = leading.archiving.as_ref().is_some_and(|archiving| archiving.failing);
-        let failed_test = state.backups.verify.last_failure.as_ref().map(|failure| failure.run);
-        let occasion = Some((state.ctl.term, state.settings_since, failing, failed_test));
+        let tests = &state.backups.verify;
+        let tested = (
+            tests.last_failure.as_ref().map(|failure| failure.run),
+            tests.last_success.as_ref().map(|success| success.run),
+        );
+        let kept = snapshot.reports.values().any(|(report, _)| has_kept_wal(report));
+        let occasion =
+            Some((state.ctl.term, state.settings_since, failing, tested, kept, state.backups.repairs));
+        let has_new_failure = tested.0 != std::mem::replace(&mut failed_test, tested.0);
+        let is_in_doubt = service.chain_in_doubt.swap(false, Ordering::Relaxed) || has_new_failure;
         if seen != occasion {
             (seen, retry) = (occasion, RETRY_INTERVAL_MIN);
-        } else if !service.chain_in_doubt.swap(false, Ordering::Relaxed) && Instant::now() < due {
+        } else if !is_in_doubt && Instant::now() < due {
             continue;
         }
         let checked = tokio::select! {
-            checked = check(&service, state) => checked,
+            checked = check(&service, state, is_in_doubt) => checked,
             () = service.wait_until_superseded(state) => continue,
         };
         (due, retry) = if matches!(checked, Ok(true)) && !failing {
@@ -63,13 +82,16 @@ pub(super) async fn watch_repository(service: Arc<BackupService>) {
             (Instant::now() + retry, RETRY_INTERVAL_MAX.min(retry * 2))
         };
         log_new(&mut logged, checked.err(), "could not check the backup repository");
+        let fault = logged.as_ref().filter(|_| retry >= WARNING_RETRY_INTERVAL);
+        warn_of(&service, fault.map(|why| format!("the backup repository cannot be used ({why})")));
     }
 }
 
 /// Covers members that joined after the repository was set, and those that have lost a mount or pgBackRest since.
 pub(super) async fn watch_access(service: Arc<BackupService>) {
     loop {
-        service.local.archiver.set_repository_warning(None);
+        warn_of(&service, None);
+        service.local.archiver.set_warning(EXPIRY_FAILED, None);
         service.next_round().await;
         let state = service.store.state();
         if !state.settings.backup.is_enabled() {
@@ -85,6 +107,8 @@ pub(super) async fn watch_access(service: Arc<BackupService>) {
 async fn warn_without_access(service: &BackupService) {
     let mut retry = RETRY_INTERVAL_MIN;
     loop {
+        // The primary has its own check.
+        service.wait_until_stored(|state| !state.is_led_by(&service.me)).await;
         let state = service.store.state();
         let fault = match sees_last_backup(service, &state).await {
             Ok(true) => None,
@@ -95,19 +119,21 @@ async fn warn_without_access(service: &BackupService) {
         };
         let pause = if fault.is_some() { retry } else { CHECK_INTERVAL };
         retry = if fault.is_some() { RETRY_INTERVAL_MAX.min(retry * 2) } else { RETRY_INTERVAL_MIN };
-        let warning = fault.filter(|_| pause >= WARNING_RETRY_INTERVAL).map(|fault| {
-            format!("TAN1077: {fault}. Check pgBackRest, the mount or endpoint, and the credentials on that member.")
-        });
-        service.local.archiver.set_repository_warning(warning);
+        warn_of(service, fault.filter(|_| pause >= WARNING_RETRY_INTERVAL));
         let next_backup = service
             .wait_until_stored(|now| now.backups.backup.last_success != state.backups.backup.last_success);
         let _ = timeout(pause, next_backup).await;
     }
 }
 
-/// True also on the primary, which has its own check, and where there is no backup to expect.
+fn warn_of(service: &BackupService, fault: Option<String>) {
+    let remedy = "Check pgBackRest, the mount or endpoint, and the credentials on that member.";
+    service.local.archiver.set_warning(UNUSABLE, fault.map(|fault| format!("{fault}. {remedy}")));
+}
+
+/// True also where there is no backup to expect.
 async fn sees_last_backup(service: &BackupService, state: &ClusterState) -> BackupResult<bool> {
-    if state.is_led_by(&service.me) || state.follows.is_some() {
+    if state.follows.is_some() {
         return Ok(true);
     }
     let pgbackrest = service.configured().await?;
@@ -118,7 +144,7 @@ async fn sees_last_backup(service: &BackupService, state: &ClusterState) -> Back
 }
 
 /// Returns false if the check must be repeated soon.
-async fn check(service: &BackupService, state: &ClusterState) -> BackupResult<bool> {
+async fn check(service: &BackupService, state: &ClusterState, is_in_doubt: bool) -> BackupResult<bool> {
     let pgbackrest = service.prepared().await?;
     if state.backups.backup.last_success.is_none() {
         return Ok(true);
@@ -126,7 +152,15 @@ async fn check(service: &BackupService, state: &ClusterState) -> BackupResult<bo
     if has_inherited_backlog(service, &service.shared.snapshot()) != Some(false) {
         return Ok(false);
     }
-    let Some(change) = chain_change(state, &service.coverage(&pgbackrest).await?) else { return Ok(true) };
+    // A sample can show that the chain is broken, but not that it has healed.
+    let is_suspect = is_in_doubt || state.backups.broken_chain.is_some() || service.local.archiver.has_gaps();
+    let scope =
+        if is_suspect { Scope::All } else { Scope::Sample(usize::try_from(random_number()).unwrap_or(0)) };
+    let coverage = service.coverage(&pgbackrest, scope).await?;
+    if is_suspect && coverage.broken_chain().is_none() {
+        service.local.archiver.forget_gaps();
+    }
+    let Some(change) = chain_change(state, &coverage) else { return Ok(true) };
     Ok(service.record(change).await)
 }
 

@@ -12,9 +12,9 @@ const DIRECTORY: &str = "pgbackrest-agent";
 const PUSH_LIMIT_S: u32 = 600;
 
 /// pgBackRest for the cluster's stanza. Its command line does not depend on the repository.
-pub(crate) fn pgbackrest(local: &LocalServer, state: &ClusterState) -> Pgbackrest {
+pub(crate) fn pgbackrest(local: &LocalServer, state: &ClusterState, settings: &BackupSettings) -> Pgbackrest {
     let site = local.site();
-    Pgbackrest::new(site.dir.dir().join(DIRECTORY), &state.backup_stanza(), site.run_as)
+    Pgbackrest::new(site.dir.dir().join(DIRECTORY), &state.backup_stanza(settings), site.run_as)
 }
 
 /// What the server does with completed WAL under `settings`, which may be only proposed.
@@ -23,10 +23,17 @@ pub(crate) fn archiving(local: &LocalServer, state: &ClusterState, settings: &Ba
         return if state.backups.stanza.is_empty() { Archiving::Unmanaged } else { Archiving::Stopped };
     }
     match local.pg.config().archiving {
-        // The stanza never changes, so PATH is searched only once.
-        known @ Archiving::Command(_) => known,
-        Archiving::Unmanaged | Archiving::Stopped => {
-            Archiving::Command(supervised(&pgbackrest(local, state).archive_command(), PUSH_LIMIT_S))
+        // PATH is searched only when the stanza changes.
+        Archiving::Command(known)
+            if known.contains(&format!(" --stanza={} ", state.backup_stanza(settings))) =>
+        {
+            Archiving::Command(known)
+        }
+        Archiving::Command(_) | Archiving::Unmanaged | Archiving::Stopped => {
+            let push = supervised(&pgbackrest(local, state, settings).archive_command(), PUSH_LIMIT_S);
+            // PostgreSQL retries a file even after the agent has deferred or discarded it. pgBackRest would then wait
+            // for an upload that never begins.
+            Archiving::Command(format!("test -e pg_wal/archive_status/%f.ready && {push}"))
         }
     }
 }

@@ -4,17 +4,17 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use backup::Pgbackrest;
+use backup::{Pgbackrest, Scope};
 use cluster::backup::{BackupChange, Job};
 use cluster::command::Command;
 use cluster::report::{LeaderReport, Progress, ServerState};
 use cluster::state::Phase;
-use cluster::{ClusterState, CommandRefusal, Lineage, NodeId};
-use failover::backup::{Coverage, PlanError, Scheduler};
+use cluster::{ClusterState, CommandRefusal, Lineage, Lsn, NodeId};
+use failover::backup::{Catalog, Coverage, PlanError, Scheduler};
 use os::sync::Mutex;
 use peers::Peers;
-use postgres::LocalServer;
 use postgres::blocking::off_loop;
+use postgres::{ArchivePosition, LocalServer};
 use store::{Store, SubmitError};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
@@ -22,8 +22,11 @@ use tokio::time::{sleep, timeout};
 use super::server;
 use crate::base::clock::{self, SUBMIT_LIMIT};
 use crate::base::snapshot::{SharedSnapshot, Snapshot};
+use crate::rpc::{PeerCall, StorageCall, call_agent_within};
 
 const SUBMIT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+const POSITION_LIMIT: Duration = Duration::from_secs(2);
 
 pub(crate) type BackupResult<T> = Result<T, BackupError>;
 
@@ -41,6 +44,26 @@ pub(crate) enum BackupError {
     NoAnswer(String),
     #[error("TAN1044: the attempt could not be completed: {0}")]
     Incomplete(&'static str),
+    #[error("TAN1026: {0}")]
+    Damaged(String),
+    #[error(
+        "TAN1028: the key in backup.key_file differs from that on {0}. Copy the same file to every data member"
+    )]
+    OtherKey(NodeId),
+    #[error("TAN1031: cannot continue the existing backups: {0}")]
+    NotContinued(String),
+    #[error("TAN1032: a backup or an expiry is in progress. Try again when it has ended")]
+    Busy,
+}
+
+pub(super) fn timed_out(limit: Duration) -> BackupError {
+    BackupError::NoAnswer(format!("timed out after {limit:?}"))
+}
+
+impl From<PlanError> for BackupError {
+    fn from(why: PlanError) -> Self {
+        Self::Plan(Box::new(why))
+    }
 }
 
 pub(crate) struct BackupService {
@@ -57,6 +80,10 @@ pub(crate) struct BackupService {
     pub(crate) listings_regained: Mutex<Instant>,
     /// Held while the directory for a proposed repository is in use.
     pub(super) checking: tokio::sync::Mutex<()>,
+    /// Held while `backup.info` is being changed: by a backup, an expiry or a hold.
+    pub(super) changing: tokio::sync::Mutex<()>,
+    /// Notified when the primary discards unarchived WAL.
+    pub(super) discarded: tokio::sync::Notify,
     configuring: Arc<tokio::sync::Mutex<()>>,
     preparing: tokio::sync::Mutex<()>,
     backup_progress: Mutex<Option<Progress>>,
@@ -98,6 +125,8 @@ impl BackupService {
             listing: tokio::sync::Mutex::default(),
             listings_regained: Mutex::new(Instant::now()),
             checking: tokio::sync::Mutex::default(),
+            changing: tokio::sync::Mutex::default(),
+            discarded: tokio::sync::Notify::new(),
             configuring: Arc::default(),
             preparing: tokio::sync::Mutex::default(),
             backup_progress: Mutex::default(),
@@ -144,16 +173,47 @@ impl BackupService {
     pub(super) async fn prepared(&self) -> BackupResult<Pgbackrest> {
         let _turn = self.preparing.lock().await;
         let pgbackrest = self.configured().await?;
-        pgbackrest.prepare(&self.local.site().dir.pgdata()).await?;
+        let has_backups = self.store.state().backups.backup.last_success.is_some();
+        pgbackrest.prepare(&self.local.site().dir.pgdata(), has_backups).await?;
         self.local.archiver.retry_now();
         Ok(pgbackrest)
     }
 
     /// Reads the repository along the primary's timeline.
-    pub(super) async fn coverage(&self, pgbackrest: &Pgbackrest) -> BackupResult<Coverage> {
+    pub(super) async fn coverage(&self, pgbackrest: &Pgbackrest, scope: Scope) -> BackupResult<Coverage> {
         let lineage = primary_lineage(&self.shared.snapshot());
         let lineage = lineage.ok_or(BackupError::Incomplete("the primary is not running"))?;
-        Ok(pgbackrest.catalog().await?.coverage(&lineage))
+        Ok(self.catalog(pgbackrest, &lineage, scope).await?.coverage(&lineage))
+    }
+
+    /// Reads the repository, without the uploads that the primary of `lineage` has not confirmed.
+    pub(super) async fn catalog(
+        &self,
+        pgbackrest: &Pgbackrest,
+        lineage: &Lineage,
+        scope: Scope,
+    ) -> BackupResult<Catalog> {
+        let Some(archived) = self.archived(lineage).await else {
+            return Ok(pgbackrest.catalog(Scope::Settled).await?);
+        };
+        let mut catalog = pgbackrest.catalog(scope).await?;
+        catalog.ignore_pending(lineage, archived);
+        // A network file system can show new files late on other hosts.
+        catalog.archived = self.store.state().is_led_by(&self.me).then_some(archived).max(catalog.archived);
+        Ok(catalog)
+    }
+
+    async fn archived(&self, lineage: &Lineage) -> Option<Lsn> {
+        let state = self.store.state();
+        let primary = &state.ctl.leader.as_ref()?.node;
+        let position: ArchivePosition = if *primary == self.me {
+            self.local.archiver.archived().await?
+        } else {
+            let (address, call) =
+                (&state.members.get(primary)?.addresses.peers, PeerCall::Storage(StorageCall::Archived));
+            call_agent_within(&self.peers, address, &call, POSITION_LIMIT).await.ok()?
+        };
+        (position.timeline == lineage.timeline).then_some(position.lsn)
     }
 
     /// Submits `change` until the store accepts or refuses it, and returns whether it was accepted. Giving up during
@@ -208,16 +268,12 @@ impl BackupService {
 }
 
 fn configure(local: &LocalServer, state: &ClusterState) -> BackupResult<Pgbackrest> {
-    let (pgbackrest, settings) = (server::pgbackrest(local, state), &state.settings.backup);
-    let Some(repository) = settings.repository() else {
+    let (pgbackrest, settings) =
+        (server::pgbackrest(local, state, &state.settings.backup), &state.settings.backup);
+    if !settings.is_enabled() {
         os::durable::remove(&pgbackrest.config_file()).map_err(backup::Error::from)?;
         return Err(BackupError::Off);
-    };
-    pgbackrest.configure(
-        &repository,
-        &settings.credentials_file,
-        &local.site().dir.pgdata(),
-        settings.processes,
-    )?;
+    }
+    pgbackrest.configure(settings, &local.site().dir.pgdata())?;
     Ok(pgbackrest)
 }

@@ -95,7 +95,7 @@ pub(crate) async fn check_repository(config: &HostConfig, staged: &Path) -> post
     let refused = |why: backup::Error| Error::FirstStart(format!("backup.repository: {why}"));
     // The cluster has no stanza yet, so any that exists belongs to another.
     let tool = Pgbackrest::new(config.data_dir.join("pgbackrest.first"), "", paths::owner(config)?);
-    tool.configure(&repository, &settings.credentials_file, staged, 1).map_err(refused)?;
+    tool.configure(settings, staged).map_err(refused)?;
     let checked = tool.check(&repository, staged).await.map_err(refused);
     checked.and(remove_tree(&tool.dir))
 }

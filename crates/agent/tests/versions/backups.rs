@@ -1,7 +1,7 @@
 //! Samples of the backup settings, runs and reports.
 
 use cluster::backup::{
-    BackupChange, BackupEvent, Backups, Claim, Failure, Job, JobState, Marker, Run, Success,
+    BackupChange, BackupEvent, Backups, Claim, Details, Failure, Job, JobState, Marker, Run, Success,
 };
 use cluster::report::{ArchiveReport, LeaderReport};
 use cluster::state::HistoryEvent;
@@ -12,8 +12,16 @@ pub fn all() -> Vec<(&'static str, Value)> {
     let (node, term, job) = (|| NodeId::new("n1").unwrap(), Term(7), Job::Verify);
     let marker = Marker { xid: 800, name: "point".into(), lsn: Lsn(0x500), timeline: Timeline(4) };
     let claim = Claim { term, runner: node(), boot: u64::MAX, at_ms: 9, marker: Some(marker) };
-    let success =
-        Success { run: 1, runner: node(), label: "20260301-020000F".into(), at_ms: 5, duration_ms: 2 };
+    let details =
+        Some(Details { damage: Some("words".into()), warnings: vec!["words".into()], restore_ms: Some(1) });
+    let success = Success {
+        run: 1,
+        runner: node(),
+        label: "20260301-020000F".into(),
+        at_ms: 5,
+        duration_ms: 2,
+        details,
+    };
     let failure = Failure { run: 2, runner: node(), at_ms: 7, why: "words".into() };
     let verify = JobState {
         run: Some(Run {
@@ -45,7 +53,12 @@ pub fn all() -> Vec<(&'static str, Value)> {
     let mut state = ClusterState { backups, history: events.map(entry).into(), ..ClusterState::default() };
     state.settings.backup.repository = "s3://bucket/shop?region=eu-west-1".into();
 
-    let archiving = Some(Box::new(ArchiveReport { last_ms: Some(5), failing: true, pending_bytes: 1 << 24 }));
+    let archiving = Some(Box::new(ArchiveReport {
+        last_ms: Some(5),
+        failing: true,
+        pending_bytes: 1 << 24,
+        missing_before: Some(Lsn(0x100)),
+    }));
     let leading = Some(LeaderReport { archiving, ..LeaderReport::default() });
     let report = Report { leading, ..Report::first(MemberId::new(node(), 1)) };
     let changes = [

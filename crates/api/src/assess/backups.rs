@@ -45,6 +45,7 @@ pub fn add_backups(
         pending_wal_bytes: archive.map(|archive| archive.pending_bytes),
         last_verified_ms: test.map(|success| success.at_ms),
         verify_duration_ms: test.map(|success| success.duration_ms),
+        restore_duration_ms: test.and_then(|success| success.details.as_ref()?.restore_ms),
     });
     let waiting = fresh().filter(|report| needs_restart(report)).map(|report| &report.member.node).join(", ");
     let is_blocked = archive.is_none() && primary.is_some_and(needs_restart);
@@ -62,6 +63,7 @@ pub fn add_backups(
     status.problems.extend(state.backups.broken_chain.as_deref().map(broken_chain));
     for job in [Job::Backup, Job::Verify] {
         status.problems.extend(failed(state, job).or_else(|| overdue(state, job, now_ms)));
+        status.problems.extend(findings(state, job));
     }
 }
 
@@ -120,6 +122,30 @@ fn failed(state: &ClusterState, job: Job) -> Option<Problem> {
         Job::Verify => ("TAN1073", "fix that error, then run 'tanist backup verify'"),
     };
     Some(problem(code, format!("the last {job} failed on {} ({})", failure.runner, failure.why), advice))
+}
+
+/// What the last completed run has found.
+fn findings(state: &ClusterState, job: Job) -> Option<Problem> {
+    let details = state.backups.job(job).last_success.as_ref()?.details.as_ref()?;
+    let warnings = (!details.warnings.is_empty()).then(|| format!(" ({})", details.warnings.join("; ")));
+    let Some(damage) = &details.damage else {
+        let advice = format!("remove their cause; the next {job} without warnings clears this");
+        return Some(problem("TAN1079", format!("the last {job} had warnings{}", warnings?), &advice));
+    };
+    Some(problem("TAN1078", format!("{damage}{}", warnings.unwrap_or_default()), damage_advice(job)))
+}
+
+/// What to do about the damage that `job` has found.
+#[must_use]
+pub fn damage_advice(job: Job) -> &'static str {
+    match job {
+        Job::Backup => {
+            "switch over to an intact standby or repair the table, then run 'tanist backup now --full'"
+        }
+        Job::Verify => {
+            "check the repository's storage, then run 'tanist backup verify'; 'tanist backup list' shows what can be restored"
+        }
+    }
 }
 
 fn overdue(state: &ClusterState, job: Job, now_ms: u64) -> Option<Problem> {

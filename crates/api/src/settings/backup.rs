@@ -40,9 +40,9 @@ pub(super) fn set(settings: &mut BackupSettings, key: &str, text: &str) -> Resul
     let mut table = to_table(settings);
     let previous = table.remove(key);
     if !text.is_empty() {
-        let is_string = previous.ok_or_else(|| unrecognized(key))?.is_str();
+        let previous = previous.ok_or_else(|| unrecognized(key))?;
         let value =
-            parse(key, text, is_string).map_err(|why| format!("invalid value for backup.{key}: {why}"))?;
+            parse(key, text, &previous).map_err(|why| format!("invalid value for backup.{key}: {why}"))?;
         table.insert(key.to_string(), value);
     }
     *settings = table.try_into().map_err(|e: toml::de::Error| text_file::without_values(e.message()))?;
@@ -53,18 +53,21 @@ pub(super) fn set(settings: &mut BackupSettings, key: &str, text: &str) -> Resul
 pub(super) fn remark(old: &BackupSettings, new: &BackupSettings) -> Option<String> {
     let previous = old.repository()?;
     let effect = match new.repository() {
-        Some(next) if next.is_same_location(&previous) => return None,
+        Some(_) if old.has_same_backups(new) => return None,
         Some(_) => "Existing backups are not copied to the new repository",
         None => "Backups and WAL archiving stop",
     };
     Some(format!("{effect}. The backups in {previous} are kept and no longer expire."))
 }
 
-fn parse(key: &str, text: &str, is_string: bool) -> Result<Value, &'static str> {
+fn parse(key: &str, text: &str, previous: &Value) -> Result<Value, &'static str> {
     if key == "repository" {
         text.parse::<Repository>().map_err(|bad| bad.0)?;
     }
-    if is_string {
+    if previous.is_bool() {
+        return super::value::boolean(text).map(Value::Boolean).ok_or("expected true or false");
+    }
+    if previous.is_str() {
         return Ok(Value::from(text));
     }
     if key.ends_with("_s") {

@@ -42,6 +42,8 @@ fn applies(key: &str) -> &'static str {
         "parameters" => "at once, or after `tanist restart` if PostgreSQL requires a restart",
         "proxy" => "at once or when the proxy restarts, [depending on the key](proxy-settings.md)",
         "backup.repository" => "at once, or after `tanist restart` if `archive_mode` was off",
+        "backup.credentials_file" | "backup.key_file" | "backup.options_file" | "backup.stanza" => "at once",
+        "backup.max_pending_wal_mb" => "at once",
         _ if key.starts_with("backup.") => "at the next backup or restore test",
         _ => panic!("the reference does not say when {key} applies"),
     }

@@ -8,13 +8,25 @@ use failover::backup::Backup;
 use serde::Deserialize;
 use wal::segment::Segment;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, concerns_connection};
 use crate::process::summary;
 
 /// The annotation that holds the ID of a backup's run.
 pub(crate) const RUN_ANNOTATION: &str = "tanist-run";
+/// The annotation that exempts a backup from expiry.
+pub(crate) const HOLD_ANNOTATION: &str = "tanist-hold";
 /// `info` succeeds even if it cannot read the repository, and reports this status.
 const STATUS_ERROR: u32 = 99;
+const KEY_ERRORS: [(&str, &str); 4] = [
+    ("line 1: Salted__", "the repository is encrypted, but no key was given"),
+    (
+        "cipher header invalid",
+        "a key was given, but the repository is not encrypted; it cannot be encrypted afterward",
+    ),
+    ("CryptoError", WRONG_KEY),
+    ("outside of section at line", WRONG_KEY),
+];
+const WRONG_KEY: &str = "the key does not decrypt the repository, or its info files are damaged";
 const SEGMENT_BYTES_DEFAULT: u32 = 16 << 20;
 
 /// A tablespace in a backup.
@@ -55,6 +67,9 @@ struct Archive {
 struct Entry {
     label: String,
     prior: Option<String>,
+    error: Option<bool>,
+    #[serde(rename = "database-ref")]
+    databases: Option<serde::de::IgnoredAny>,
     database: Reference,
     archive: Span<Option<String>>,
     lsn: Option<Span<Option<String>>>,
@@ -99,6 +114,12 @@ struct Status {
 
 impl Info {
     pub fn parse(json: &str) -> Result<Self> {
+        // Some versions print the undecipherable bytes, which are not valid JSON.
+        if let Some((_, why)) =
+            KEY_ERRORS.iter().find(|(sign, _)| json.contains(sign) && !concerns_connection(json))
+        {
+            return Err(Error::Key(why));
+        }
         let [info]: [Self; 1] = serde_json::from_str(json)
             .map_err(|e| Error::Failed("info", format!("unexpected output: {e}")))?;
         match info.repo.iter().find(|repo| repo.status.code == STATUS_ERROR) {
@@ -117,9 +138,18 @@ impl Info {
         self.db.iter().find(|database| database.id == entry.database.id)
     }
 
-    /// Listed only for the backup that `--set` names.
-    pub fn tablespaces(self) -> Vec<Tablespace> {
-        self.backup.into_iter().filter_map(|entry| entry.tablespace).flatten().collect()
+    /// The labels of all full backups, in all databases.
+    pub fn sets(&self) -> impl Iterator<Item = &str> {
+        self.backup.iter().filter(|entry| entry.prior.is_none()).map(|entry| entry.label.as_str())
+    }
+
+    pub fn is_held(&self, set: &str) -> bool {
+        self.backup.iter().any(|entry| entry.label.starts_with(set) && entry.is_held())
+    }
+
+    /// Listed only for the backup that `--set` names; `None` if its manifest was not read.
+    pub fn tablespaces(self) -> Option<Vec<Tablespace>> {
+        Some(self.backup.into_iter().find(|entry| entry.databases.is_some())?.tablespace.unwrap_or_default())
     }
 
     pub fn last_segment(&self, database: &Database) -> Option<String> {
@@ -158,6 +188,10 @@ impl Database {
 }
 
 impl Entry {
+    fn is_held(&self) -> bool {
+        self.annotation.as_ref().is_some_and(|all| all.contains_key(HOLD_ANNOTATION))
+    }
+
     fn start(&self) -> Option<(&str, Lsn)> {
         Some((self.archive.start.as_deref()?, self.lsn.as_ref()?.start.as_ref()?.parse().ok()?))
     }
@@ -168,6 +202,10 @@ impl Entry {
         Some(Backup {
             label: self.label.clone(),
             full: self.prior.is_none(),
+            prior: self.prior.clone(),
+            has_invalid_pages: self.error == Some(true),
+            has_damaged_files: false,
+            is_held: self.is_held(),
             timeline: Timeline(u32::from_str_radix(segment.get(..8)?, 16).ok()?),
             start_lsn,
             stop_lsn: self.lsn.as_ref()?.stop.as_ref()?.parse().ok()?,

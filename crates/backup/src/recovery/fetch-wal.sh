@@ -2,59 +2,141 @@
 # The restore_command of a recovery server. A status above 125 aborts recovery; PostgreSQL takes any other
 # failure for the end of the WAL.
 #
-# CREATE TABLESPACE is replayed with its original path, where another server may have its files. Every segment
-# is therefore searched for it, while the next one is downloaded.
+# Two kinds of record take effect without a commit, so each segment is searched before PostgreSQL gets it:
+# - CREATE TABLESPACE is replayed with its original path, where another server may have its files.
+# - DROP DATABASE and DROP TABLESPACE remove files, but recovery to a time stops only at their commit.
+# The next segment is fetched and searched while PostgreSQL replays this one.
 #
-# Usage: fetch-wal.sh FILE PATH used|all PG_WALDUMP PGBACKREST [OPTION]...
+# Usage: fetch-wal.sh FILE PATH used|all OUTAGE_SECONDS MAJOR PG_WALDUMP PGBACKREST [OPTION]...
 set -eu
-file=$1 path=$2 refused=$3 waldump=$4 work=${0%/*}/wal
-shift 4
+file=$1 path=$2 refused=$3 outage_limit=$4 major=$5 waldump=$6 work=${0%/*}/wal
+shift 6
 # A failure of the shell itself must not pass for the end of the WAL.
 status=200
 trap 'exit "$status"' EXIT
+read -r target <"${0%/*}/target-time"
 leave() { status=$1 && exit; }
-fail() { printf 'FATAL:  %s\n' "$1" | head -n 1 >&2 && exit; }
+fail() { printf 'FATAL:  %s\n' "$1" >&2 && exit; }
 
-if ! { [ -e "$work/$file.ready" ] && mv "$work/$file.ready" "$path"; }; then
-    for pause in 1 2 none; do
-        said=$("$@" archive-get "$file" "$path" 2>&1) && break
-        [ $? != 1 ] || leave 1
-        [ "$pause" != none ] || fail "could not fetch $file: $said"
-        sleep "$pause"
+# PostgreSQL reads ahead of the target, so a damaged segment counts as missing. So does that of an older timeline,
+# which PostgreSQL would try next although a failover has discarded it.
+damaged() {
+    case $1 in *.history) fail "could not fetch $1: $2" ;; esac
+    printf 'damaged archive file %s: %s\n' "$1" "$2" >&2
+    [ "$1" != "$file" ] || : >"$work/damaged-${1#????????}"
+}
+
+# fetch NAME PGBACKREST...: returns 1 if the archive lacks the file, and waits if it is unavailable.
+fetch() {
+    name=$1 deadline= && shift
+    until said=$("$@" archive-get "$name" "$work/$name" 2>&1 9>&-); do
+        [ $? != 1 ] || return 1
+        # The dump of an HTTP exchange can contain a session token.
+        said=$(printf '%s\n' "$said" | sed '/\*\*\*/,$d; 3q' | tr -s ' \n' ' ')
+        case $said in
+        *certificate* | *HTTP* | *TLS* | *SSL* | *"header '"*) ;;
+        *"$name"*'[FormatError]'* | *"$name"*'[CryptoError]'*) damaged "$name" "$said" && return 1 ;;
+        esac
+        [ "$(date +%s)" -lt "${deadline:=$(($(date +%s) + outage_limit))}" ] || fail "could not fetch $name: $said"
+        printf 'waiting for the repository: %s\n' "$said" >&2
+        sleep 2
     done
-fi
-case $file in *.history) leave 0 ;; esac
+}
 
-size=$(wc -c <"$path") timeline=${file%????????????????} number=${file#????????}
-start=$(((0x${number%????????} << 32) + 0x${number#????????} * size))
-name_at() { printf '%s%08X%08X' "$timeline" $(($1 >> 32)) $((($1 & 0xFFFFFFFF) / size)); }
+name_at() { printf '%s%08X%08X' "${file%????????????????}" $(($1 >> 32)) $((($1 & 0xFFFFFFFF) / size)); }
 lsn() { printf '%X/%X' $(($1 >> 32)) $(($1 & 0xFFFFFFFF)); }
 # pg_waldump ends with status 1 at an incomplete record.
-search() { "$waldump" -r Tablespace "$@" 2>/dev/null || [ $? = 1 ] || fail "could not run $waldump"; }
+dump() { "$waldump" "$@" 2>/dev/null || [ $? = 1 ] || fail "could not run $waldump"; }
 
-next=$(name_at $((start + size))) previous=$(name_at $((start - size))) last=
-[ ! -s "$work/last" ] || read -r last <"$work/last"
-rm -f "$work"/0*
-{ "$@" archive-get "$next" "$work/$next.part" && mv "$work/$next.part" "$work/$next.ready"; } >/dev/null 2>&1 &
-ln -s "$PWD/$path" "$work/$file"
-search "$work/$file" >"$work/found"
-# The record, which is shorter than 2 kB, may begin in the previous segment, even on another timeline.
-if [ "${last#????????}" = "${previous#????????}" ]; then
-    ln -s "$PWD/pg_wal/$last" "$work/$previous"
-    search -s "$(lsn $((start - 2048)))" -e "$(lsn $((start + 8192)))" "$work/$previous" "$file" >>"$work/found"
+# search NAME START: writes the records of interest to NAME.found. One may begin in the previous segment.
+search() {
+    found=$work/$1.found before=$work/$(name_at $(($2 - size)))
+    if [ -e "$before" ]; then
+        filter -s "$(lsn $(($2 - 2048)))" -e "$(lsn $(($2 + 8192)))" "$before" "$1"
+    fi >"$found"
+    filter "$work/$1" >>"$found"
+    : >"$work/$1.ready"
+}
+
+filter() {
+    if [ "$major" -ge 15 ]; then
+        dump -r Tablespace -r Database "$@"
+    else
+        dump -r Tablespace "$@"
+        [ "$target" = none ] || dump -r Database "$@"
+    fi
+}
+
+# first_commit AFTER_TIME [OPTION]...: the first commit or abort after that time, in the segments first to last.
+first_commit() {
+    after=$1 && shift
+    { "$waldump" -r Transaction "$@" "$work/$first" "$last" 2>/dev/null || :; } |
+        sed -nE 's/.*lsn: ([^,]*),.*desc: (COMMIT|ABORT)[_A-Z]* ([0-9]+: )?([-0-9]+ [0-9:.]+) UTC.*/\1 \4/p' |
+        awk -v after="$after" '$2 " " $3 > after { print; exit }'
+}
+
+# precedes_stop LSN PGBACKREST...: whether recovery stops at the first commit after that record.
+precedes_stop() {
+    from=$1 at=$start first=$file last=$file && shift
+    [ $(((0x${from%/*} << 32) + 0x${from#*/})) -ge "$start" ] || first=$previous
+    until commit=$(first_commit '' -s "$from") && [ -n "$commit" ]; do
+        at=$((at + size)) && last=$(name_at "$at")
+        if [ "$at" -gt $((start + 64 * size)) ] || ! fetch "$last" "$@"; then return 1; fi
+    done
+    [ "$commit" = "$(first_commit "$target")" ] || return 1
+    # An earlier commit may begin in the previous segment.
+    [ ! -e "$work/$previous" ] || first=$previous
+    [ "$commit" = "$(first_commit "$target")" ]
+}
+
+exec 9>"$work/lock"
+flock 9
+[ ! -e "$work/damaged-${file#????????}" ] || leave 1
+if [ ! -e "$work/$file.ready" ]; then
+    # PostgreSQL may have a link to an earlier copy.
+    [ ! -e "$work/$file" ] || rm "$work/$file"
+    fetch "$file" "$@" || leave 1
 fi
-echo "$file" >"$work/last"
-wait
+case $file in *.history) mv "$work/$file" "$path" && leave 0 ;; esac
+
+size=$(wc -c <"$work/$file") number=${file#????????}
+[ "$size" -ge 1048576 ] || { damaged "$file" 'it has wrong size' && leave 1; }
+start=$(((0x${number%????????} << 32) + 0x${number#????????} * size))
+previous=$(name_at $((start - size)))
+if [ ! -e "$work/$file.ready" ]; then
+    for other in "$work"/????????"${previous#????????}"; do
+        # The previous segment may be of another timeline.
+        [ ! -e "$other" ] || [ -e "$work/$previous" ] || mv "$other" "$work/$previous"
+    done
+    search "$file" "$start"
+fi
 
 while read -r line; do
-    case $line in *'desc: CREATE '*' "/'*) record=${line#*desc: CREATE } ;; *) continue ;; esac
-    quoted=${record#*\"} && location=${quoted%\"}
-    [ "$(readlink "pg_tblspc/${record%% *}")" != "$location" ] || continue
-    set -- "$location"/PG_*
-    # Without its closing quote, the path continues on another line.
-    if [ "$refused" = all ] || [ -e "$1" ] || [ "$location" = "$quoted" ]; then
-        printf 'refused tablespace: %s\n' "$location" >&2
-        exit
-    fi
-done <"$work/found"
+    case $line in
+    'rmgr: Tablespace'*'desc: CREATE '*' "/'*)
+        record=${line#*desc: CREATE } && quoted=${record#*\"} && location=${quoted%\"}
+        [ "$(readlink "pg_tblspc/${record%% *}")" != "$location" ] || continue
+        for used in "$location"/PG_*; do
+            # Without its closing quote, the path continues on another line.
+            if [ "$refused" = all ] || [ -e "$used" ] || [ "$location" = "$quoted" ]; then
+                printf 'refused tablespace: %s\n' "$location" >&2 && exit
+            fi
+        done
+        ;;
+    *'desc: DROP '*)
+        record=${line#*lsn: }
+        if [ "$target" != none ] && precedes_stop "${record%%,*}" "$@" </dev/null; then
+            printf 'stop before: %s\n' "$line" >&2 && exit
+        fi
+        ;;
+    esac
+done <"$work/$file.found"
+ln -f "$work/$file" "$path" 2>/dev/null || cp "$work/$file" "$path"
+
+# This keeps the lock until it ends. After a failure, the next call fetches the segment itself.
+(
+    (cd "$work" && set -- && for old in 0*; do [ "$old" = "$file" ] || set -- "$@" "$old"; done && rm -f "$@")
+    next=$(name_at $((start + size))) outage_limit=0
+    fetch "$next" "$@" && search "$next" $((start + size))
+) >/dev/null 2>&1 &
 leave 0

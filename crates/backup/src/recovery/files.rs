@@ -15,12 +15,15 @@ use postgres::{NodeDir, Programs};
 use serde::{Deserialize, Serialize};
 use wal::control_file::ControlFile;
 
-use crate::config::pgdata_option;
+use crate::config::{normalized, pgdata_option};
 use crate::error::{Error, Result};
-use crate::pgbackrest::Pgbackrest;
-use crate::process::{self, REQUEST_LIMIT};
+use crate::pgbackrest::{Pgbackrest, kill_workers};
+use crate::process::{self, OUTAGE_LIMIT, REQUEST_LIMIT};
 
 const AUTO_CONF: &str = "postgresql.auto.conf";
+const SPOOL: &str = "spool";
+/// The target as `pg_waldump` prints times, or `none`.
+const TARGET_TIME: &str = "target-time";
 const STATE: &str = "state.json";
 const INHERITED_CONF: &str = "inherited.conf";
 /// These speed up replay, with memory and disk space that a member on the same host may need.
@@ -65,6 +68,9 @@ pub(super) struct State {
     /// Recovery to the end of the archive must pass this position.
     pub end_after: Option<Lsn>,
     pub reached: Option<Lsn>,
+    /// The next transaction ID in the backup's control file.
+    #[serde(default)]
+    pub next_xid: Option<u32>,
 }
 
 #[derive(Clone)]
@@ -109,19 +115,25 @@ impl Files {
         plan: &RestorePlan,
         purpose: Purpose,
         programs: &Programs,
+        next_xid: Option<u32>,
     ) -> Result<()> {
         durable::make_dir(&self.dir.join("wal"), 0o700, self.run_as)?;
         // `SqlConnection` reads the server's version through this link.
         self.link("pgdata", &self.pgdata)?;
-        self.write("fetch-wal.sh", include_str!("fetch-wal.sh"))?;
+        self.write(
+            "fetch-wal.sh",
+            &(self.script_arguments(source, purpose, programs) + include_str!("fetch-wal.sh")),
+        )?;
+        self.write(TARGET_TIME, &target_time(&plan.target))?;
         self.write("pg_hba.conf", "local all all trust\n")?;
         self.write("pg_ident.conf", "")?;
         // PostgreSQL reads this file from the data directory whatever its configuration file is.
         self.write(AUTO_CONF, &durable::text_if_there(&self.pgdata.join(AUTO_CONF))?)?;
         durable::remove(&self.pgdata.join(AUTO_CONF))?;
 
-        let restore_command =
-            setting_line("restore_command", &self.restore_command(source, purpose, programs));
+        let script =
+            process::quoted(&[self.dir.join("fetch-wal.sh").display().to_string()]).replace('%', "%%");
+        let restore_command = setting_line("restore_command", &format!("exec /bin/sh {script} %f %p"));
         let (recovery, settings) =
             (restore_command + &target_settings(plan, programs), self.settings(purpose, programs));
         if programs.differences.standby_signal {
@@ -135,7 +147,31 @@ impl Files {
             purpose,
             end_after: (plan.target == Target::Latest).then_some(last_segment),
             reached: None,
+            next_xid,
         })
+    }
+
+    /// Replaces the target time with the position of a record that must not be replayed.
+    pub fn stop_before(&self, lsn: Lsn) -> Result<()> {
+        for path in [self.dir.join("postgresql.conf"), self.pgdata.join("recovery.conf")] {
+            let text = durable::text_if_there(&path)?;
+            if let Some(time) = text.lines().find(|line| line.starts_with("recovery_target_time ")) {
+                durable::replace(&path, text.replace(time, &lsn_settings(lsn)).as_bytes(), self.run_as)?;
+            }
+        }
+        self.write(TARGET_TIME, "none\n")
+    }
+
+    /// Whether the server was configured and has not ended recovery.
+    pub fn is_recovering(&self) -> bool {
+        self.dir.join(STATE).exists()
+            && ["recovery.signal", "recovery.conf"].iter().any(|file| self.pgdata.join(file).exists())
+    }
+
+    /// Ends the downloads that run ahead of recovery, and removes their files.
+    pub fn stop_fetching(&self) {
+        kill_workers("--spool-path", normalized(&self.dir.join(SPOOL)).as_ref(), "archive-get");
+        let _ = remove_tree(&self.dir.join(SPOOL));
     }
 
     /// The server's arguments. The limits come from the control file, which replay keeps up to date.
@@ -213,6 +249,7 @@ impl Files {
     pub fn remove(&self) -> Result<()> {
         self.kill_processes();
         self.remove_sockets();
+        self.stop_fetching();
         remove_tree(&self.dir)
     }
 
@@ -237,13 +274,19 @@ impl Files {
         [SETTINGS].into_iter().chain(chosen).collect()
     }
 
-    fn restore_command(&self, source: &Pgbackrest, purpose: Purpose, programs: &Programs) -> String {
+    /// The first line of the script. Older versions of PostgreSQL would truncate so long a `restore_command`.
+    fn script_arguments(&self, source: &Pgbackrest, purpose: Purpose, programs: &Programs) -> String {
         let refused = if purpose == Purpose::Test { "all" } else { "used" };
-        let line = |words: &[String]| process::quoted(words).replace('%', "%%");
-        let script = line(&[self.dir.join("fetch-wal.sh").display().to_string()]);
+        let line = process::quoted;
+
         let waldump = line(&[programs.path("pg_waldump").display().to_string()]);
-        let (pgbackrest, pgdata) = (line(&source.command_line()), line(&[pgdata_option(&self.pgdata)]));
-        format!("exec /bin/sh {script} %f %p {refused} {waldump} {pgbackrest} {pgdata}")
+        // The spool directory and lock are its own, because a member may be using the same configuration.
+        let spool = normalized(&self.dir.join(SPOOL));
+        let own =
+            [pgdata_option(&self.pgdata), format!("--spool-path={spool}"), format!("--lock-path={spool}")];
+        let (pgbackrest, own) = (line(&source.command_line()), line(&own));
+        let (wait, major) = (OUTAGE_LIMIT.as_secs(), programs.version.major());
+        format!("set -- \"$@\" {refused} {wait} {major} {waldump} {pgbackrest} {own} --archive-async\n")
     }
 
     fn write(&self, name: &str, text: &str) -> Result<()> {
@@ -268,13 +311,22 @@ fn has_entries(dir: &Path) -> bool {
     fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some())
 }
 
+/// The record that starts at an LSN was written after that LSN was current.
+fn lsn_settings(lsn: Lsn) -> String {
+    setting_line("recovery_target_lsn", &lsn.to_string()) + "recovery_target_inclusive = off\n"
+}
+
+fn target_time(target: &Target) -> String {
+    let Target::Time(time) = target else { return "none\n".into() };
+    format!("{:.19}.{:06}\n", time.to_string(), time.0 % 1_000_000)
+}
+
 fn target_settings(plan: &RestorePlan, programs: &Programs) -> String {
     let value = plan.target.to_string();
     let target = match plan.target {
         Target::Latest => String::new(),
         Target::Time(_) => setting_line("recovery_target_time", &value),
-        // The record that starts at an LSN was written after that LSN was current.
-        Target::Lsn(_) => setting_line("recovery_target_lsn", &value) + "recovery_target_inclusive = off\n",
+        Target::Lsn(lsn) => lsn_settings(lsn),
         Target::Name(_) => setting_line("recovery_target_name", &value),
         Target::Backup(_) => setting_line("recovery_target", "immediate"),
     };

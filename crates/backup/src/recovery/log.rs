@@ -4,6 +4,8 @@ use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::Path;
 
+use cluster::Lsn;
+
 use crate::error::Error;
 
 const TAIL_BYTES: u64 = 32 << 10;
@@ -43,15 +45,39 @@ impl Log {
         names.map(|(name, _)| name).find(|name| name.len() == 24)
     }
 
+    /// Why the repository is unavailable, while recovery waits for it.
+    pub(super) fn outage(&self) -> Option<&str> {
+        self.0.lines().next_back().filter(|line| line.starts_with("waiting for the repository: "))
+    }
+
+    /// The position of a `DROP` that precedes the commit at which recovery would stop.
+    pub(super) fn uncommitted_drop(&self) -> Option<Lsn> {
+        let record = self.0.lines().find_map(|line| line.strip_prefix("stop before: "))?;
+        record.split_once("lsn: ")?.1.split_once(',')?.0.parse().ok()
+    }
+
     /// Why the server exited.
     pub(super) fn failure(&self) -> Error {
         if let Some(location) = self.0.lines().find_map(|line| line.strip_prefix("refused tablespace: ")) {
             return Error::ReplayedTablespace(location.into());
         }
-        if self.0.contains("recovery ended before configured recovery target") {
-            return Error::TargetNotReached;
+        if self.0.contains("recovery ended before configured recovery target")
+            || self.0.contains("damaged archive file ")
+        {
+            return self.ended_early();
         }
         Error::Recovery(self.cause().into())
+    }
+
+    /// Why the WAL ended before the target.
+    pub(super) fn ended_early(&self) -> Error {
+        self.0
+            .lines()
+            .find(|line| {
+                line.starts_with("damaged archive file ")
+                    || line.contains("incorrect resource manager data checksum")
+            })
+            .map_or(Error::TargetNotReached, |line| Error::Recovery(line.trim().into()))
     }
 
     pub(super) fn cause(&self) -> &str {

@@ -17,6 +17,7 @@ use postgres::roles::SUPERUSER;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::backup::AccessFiles;
 use crate::globals::Globals;
 use crate::output;
 use crate::setup::{HostArgs, StoreArgs, cluster_name, connect_hint, hand_over_unit, start_command};
@@ -27,16 +28,15 @@ const LATER: [&str; 2] = ["resume", "cancel"];
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Backup repository to read: a directory, or s3://BUCKET/PREFIX.
+    /// Backup repository to read: a directory, or an s3://, azure:// or gs:// address.
     #[arg(long, required_unless_present_any = LATER, conflicts_with_all = LATER)]
     repository: Option<String>,
     /// Where to stop: a time with a time zone, an LSN, a backup label, a restore point (NAME or name:NAME), or
     /// 'latest'.
     #[arg(long, value_name = "TARGET", required_unless_present_any = LATER, conflicts_with_all = LATER)]
     to: Option<String>,
-    /// File containing the S3 credentials [default: the instance role].
-    #[arg(long, value_name = "FILE", conflicts_with_all = LATER)]
-    credentials_file: Option<String>,
+    #[command(flatten)]
+    files: AccessFiles,
     /// Stanza of the source cluster [default: the only one].
     #[arg(long, conflicts_with_all = LATER)]
     stanza: Option<String>,
@@ -49,6 +49,9 @@ pub struct Args {
     /// Restore a tablespace into this empty directory; may be repeated [default: below --data-dir].
     #[arg(long, value_name = "NAME=DIR", value_parser = mapping, conflicts_with_all = LATER)]
     tablespace: Vec<(String, PathBuf)>,
+    /// Keep pg_cron, pg_partman and TimescaleDB from running their scheduled jobs in the new cluster.
+    #[arg(long, conflicts_with_all = LATER)]
+    disable_jobs: bool,
     /// Make the checks and show the plan, without restoring.
     #[arg(long, conflicts_with_all = LATER)]
     dry_run: bool,
@@ -56,7 +59,7 @@ pub struct Args {
     /// also give another --data-dir.
     #[arg(long, conflicts_with_all = LATER)]
     pause: bool,
-    /// Create the cluster from the paused restore in --data-dir.
+    /// Create the cluster from the paused restore in --data-dir, or continue one that failed.
     #[arg(long, conflicts_with = "cancel")]
     resume: bool,
     /// Stop and delete the paused or interrupted restore in --data-dir.
@@ -105,7 +108,7 @@ async fn execute(args: &Args, data_dir: &Path) -> Result<(Summary, Outcome)> {
     let shown = Mutex::new((String::new(), Instant::now()));
     let report = |Progress { what, percent, detail }: Progress| {
         let mut shown = shown.lock();
-        if shown.0 != what || shown.1.elapsed() >= PROGRESS_INTERVAL {
+        if what == backup::WARNING || shown.0 != what || shown.1.elapsed() >= PROGRESS_INTERVAL {
             let percent = percent.map(|percent| format!(" ({percent}%)")).unwrap_or_default();
             // A closed terminal must not end the restore.
             let _ = writeln!(std::io::stderr(), "{what}: {detail}{percent}");
@@ -119,11 +122,12 @@ async fn execute(args: &Args, data_dir: &Path) -> Result<(Summary, Outcome)> {
     let source = RestoreSection {
         repository: args.repository.clone().unwrap_or_default(),
         to: args.to.clone().unwrap_or_default(),
-        credentials_file: args.credentials_file.clone(),
+        disable_jobs: args.disable_jobs,
         stanza: args.stanza.clone(),
         backup: args.backup.clone(),
         timeline: args.timeline,
         tablespaces: args.tablespace.iter().cloned().collect(),
+        ..args.files.section()
     };
     let pg_bin = args.host.pg_bin.as_deref().map(std::path::absolute).transpose()?;
     let request = Request { source, data_dir: data_dir.to_owned(), pg_bin, host, pause: args.pause };

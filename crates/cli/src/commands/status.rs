@@ -39,6 +39,8 @@ fn render(s: &Status, clock: &Clock, width: usize) -> String {
     add(&summary::sync_rule(s));
     if let Some(backups) = summary::backups(s, clock) {
         add(&backups);
+    } else if s.rds.is_none() && s.source.is_none() {
+        add("Tanist's backups are off.");
     }
     if s.problems.is_empty() {
         let is_exposed = s.outlook.may_fail == 0 && s.members.iter().any(|m| m.maintenance);
@@ -111,7 +113,8 @@ mod tests {
     #[test]
     fn status_shows_backup_ages_only_with_a_repository() {
         let mut status = healthy();
-        assert!(!render(&status, &Clock::utc(AT), 80).contains("backup"));
+        let text = render(&status, &Clock::utc(AT), 80);
+        assert!(text.contains("backups are off") && !text.contains("Last backup"));
         let backups = status.backups.get_or_insert_default();
         (backups.last_backup_ms, backups.last_archived_ms) = (Some(AT - 3 * 3_600_000), Some(AT - 12_000));
         let text = render(&status, &Clock::utc(AT), usize::MAX);

@@ -103,10 +103,11 @@ pub fn backups(s: &Status, clock: &Clock) -> Option<String> {
         at_ms.map_or(absent.to_string(), |at_ms| format!("{} ago", clock.since(at_ms)))
     };
     Some(format!(
-        "Last backup: {}. Last archived WAL: {}. Last proven restore: {}.",
+        "Last backup: {}. Last archived WAL: {}. Last proven restore: {}{}.",
         age(backups.last_backup_ms, "none"),
         age(backups.last_archived_ms, "unknown"),
         age(backups.last_verified_ms, "none"),
+        backups.restore_duration_ms.map(|ms| format!(", in {}", api::units::span(ms))).unwrap_or_default(),
     ))
 }
 

@@ -18,12 +18,8 @@ const MESSAGE_CHARS_MAX: usize = 1000;
 
 /// Resets the summary if the current settings name another repository than `old`.
 pub(super) fn follow_settings(s: &mut ClusterState, c: &Command, old: &BackupSettings) {
-    let unchanged = match (old.repository(), s.settings.backup.repository()) {
-        (Some(old), Some(new)) => old.is_same_location(&new),
-        (old, new) => old == new,
-    };
-    if !unchanged {
-        let (stanza, last_run) = (s.backup_stanza(), s.backups.last_run);
+    if !old.has_same_backups(&s.settings.backup) {
+        let (stanza, last_run) = (s.backup_stanza(&BackupSettings::default()), s.backups.last_run);
         *s.backups = Backups { stanza, since_ms: c.at_ms, last_run, ..Backups::default() };
     } else if *old != s.settings.backup {
         // The change may have fixed the cause of the failures.
@@ -32,11 +28,13 @@ pub(super) fn follow_settings(s: &mut ClusterState, c: &Command, old: &BackupSet
 }
 
 impl ClusterState {
-    /// The cluster's pgBackRest stanza, or the one it would get if backups were enabled now.
+    /// The cluster's pgBackRest stanza under `settings`, which may be only proposed.
     #[must_use]
-    pub fn backup_stanza(&self) -> String {
-        if !self.backups.stanza.is_empty() {
-            return self.backups.stanza.clone();
+    pub fn backup_stanza(&self, settings: &BackupSettings) -> String {
+        if let Some(stanza) =
+            [&settings.stanza, &self.backups.stanza].into_iter().find(|name| !name.is_empty())
+        {
+            return stanza.clone();
         }
         let name = self.cluster.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "-");
         format!("{name}-{:08x}", self.store.id & 0xFFFF_FFFF)

@@ -3,6 +3,7 @@
 //! This is only a summary. The repository decides what can be restored.
 
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
@@ -13,7 +14,7 @@ use crate::types::{Lsn, NodeId, Term, Timeline};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Backups {
-    /// The pgBackRest stanza. It never changes, and differs from that of any copy of the cluster.
+    /// The stanza unless `backup.stanza` is set. It never changes, and differs from that of any copy of the cluster.
     pub stanza: String,
     /// When the current repository was set, in Unix milliseconds.
     pub since_ms: u64,
@@ -114,8 +115,23 @@ pub struct Success {
     pub label: String,
     /// When it ended, in Unix milliseconds. For a standby, the state records the claim's time plus `duration_ms`.
     pub at_ms: u64,
-    /// How long the backup or the restore took.
+    /// How long the backup or the restore test took.
     pub duration_ms: u64,
+    /// Recorded from compatibility level 5 on.
+    #[serde(default)]
+    pub details: Option<Details>,
+}
+
+/// What a successful run has found.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Details {
+    /// Invalid pages in the new backup, or damaged files that no earlier successful restore test has reported.
+    pub damage: Option<String>,
+    /// The first warnings of pgBackRest.
+    pub warnings: Vec<String>,
+    /// How long a restore test took to restore the files and replay the WAL.
+    pub restore_ms: Option<u64>,
 }
 
 /// A failed attempt.

@@ -7,7 +7,7 @@ use alloc::string::{String, ToString};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::repository::{Repository, is_plain_path};
+use super::repository::{Repository, is_plain_path, is_word};
 
 const DAY_S: u64 = 86_400;
 const INTERVAL_S_MIN: u64 = 10;
@@ -16,17 +16,21 @@ const INTERVAL_S_MAX: u64 = 366 * DAY_S;
 const KEEP_FULL_MIN: u32 = 2;
 const KEEP_FULL_MAX: u32 = 1000;
 const PROCESSES_MAX: u32 = 64;
+const KEEP_DAYS_MAX: u32 = 36_500;
+/// The largest segment size that a new cluster can have.
+const PENDING_WAL_MB_MIN: u32 = 64;
+const STANZA_BYTES_MAX: usize = 100;
 
 /// Backups, WAL archiving and restore tests with pgBackRest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct BackupSettings {
     /// Where backups and archived WAL are stored. Backups are off if this is empty.
-    /// Limits: an absolute directory that all data members share, or `s3://BUCKET/PREFIX` with the optional
-    /// query parameters `region`, `endpoint`, `uri_style` and `ca_file`; no credentials.
+    /// Limits: an absolute directory that all data members share, or an `s3://`, `azure://` or `gs://` address without
+    /// credentials.
     pub repository: String,
-    /// A private file on every data member that sets `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and optionally
-    /// `AWS_SESSION_TOKEN`. If this is empty, S3 is accessed with the instance role.
+    /// A private file on every data member with the credentials of the object store. If this is empty, the identity
+    /// of the host or pod is used.
     /// Limits: an absolute path.
     pub credentials_file: String,
     /// Interval between scheduled backups, in seconds.
@@ -35,10 +39,10 @@ pub struct BackupSettings {
     /// Time of day in UTC from which all backup intervals are counted. Weekly intervals begin on Sunday.
     /// Limits: `HH:MM`.
     pub start_time: String,
-    /// Interval between full backups, in seconds. The backups in between are differential.
+    /// Interval between full backups, in seconds. The backups in between are differential or incremental.
     /// Limits: 10 seconds to 366 days, or 0 to make every backup full.
     pub full_interval_s: u64,
-    /// Number of usable full backups to keep, with their differential backups and WAL.
+    /// Number of usable full backups to keep, with the backups and WAL that follow them.
     /// Limits: 2 to 1000, because a failover can abandon the newest backup.
     pub keep_full: u32,
     /// Interval between scheduled restore tests, in seconds.
@@ -48,9 +52,30 @@ pub struct BackupSettings {
     /// beside the data directory.
     /// Limits: an absolute path.
     pub verify_dir: String,
-    /// Number of pgBackRest processes that compress and transfer files.
+    /// Number of pgBackRest processes that compress and transfer files. At least 4 transfer WAL.
     /// Limits: 1 to 64.
     pub processes: u32,
+    /// A private file on every data member with the passphrase that encrypts the repository. It cannot be added,
+    /// changed or removed once the repository is in use.
+    /// Limits: an absolute path.
+    pub key_file: String,
+    /// A private file on every data member with further pgBackRest options.
+    /// Limits: an absolute path.
+    pub options_file: String,
+    /// Number of days that remain restorable, even if that takes more than `keep_full` full backups.
+    /// Limits: 0 to 36500.
+    pub keep_days: u32,
+    /// Whether a backup that is not full copies only the changes since the previous backup, instead of all since
+    /// the last full one.
+    pub incremental: bool,
+    /// If more WAL than this waits to be archived, the primary discards it to keep its disk from filling. That
+    /// leaves a gap in the archive.
+    /// Limits: at least 64, or 0 to never discard WAL.
+    pub max_pending_wal_mb: u32,
+    /// The existing pgBackRest stanza of an adopted server, whose backups the cluster continues. If this is empty,
+    /// Tanist creates a stanza.
+    /// Limits: up to 100 letters, digits, `-`, `_` and `.`.
+    pub stanza: String,
 }
 
 impl Default for BackupSettings {
@@ -65,6 +90,12 @@ impl Default for BackupSettings {
             verify_interval_s: 7 * DAY_S,
             verify_dir: String::new(),
             processes: 1,
+            key_file: String::new(),
+            options_file: String::new(),
+            keep_days: 0,
+            incremental: false,
+            max_pending_wal_mb: 0,
+            stanza: String::new(),
         }
     }
 }
@@ -80,6 +111,21 @@ impl BackupSettings {
     #[must_use]
     pub fn repository(&self) -> Option<Repository> {
         self.repository.parse().ok()
+    }
+
+    /// Whether both settings name the same stanza in the same location, or no repository.
+    #[must_use]
+    pub fn has_same_backups(&self, other: &Self) -> bool {
+        match (self.repository(), other.repository()) {
+            (Some(a), Some(b)) => a.is_same_location(&b) && self.stanza == other.stanza,
+            (a, b) => a == b,
+        }
+    }
+
+    /// The settings that determine whether the repository can be used.
+    #[must_use]
+    pub fn access(&self) -> [&str; 5] {
+        [&self.repository, &self.stanza, &self.credentials_file, &self.key_file, &self.options_file]
     }
 
     /// `start_time` in seconds after midnight; `None` if it is invalid.
@@ -104,7 +150,19 @@ impl BackupSettings {
         }
         let path = |path: &str| path.is_empty() || is_plain_path(path);
         let interval = |seconds: u64| seconds == 0 || (INTERVAL_S_MIN..=INTERVAL_S_MAX).contains(&seconds);
+        let is_stanza = is_word(&self.stanza)
+            && !self.stanza.starts_with('.')
+            && self.stanza != "global"
+            && self.stanza.len() <= STANZA_BYTES_MAX;
         let rules = [
+            (self.stanza.is_empty() || is_stanza, "backup.stanza must be the name of a pgBackRest stanza"),
+            (path(&self.key_file), "backup.key_file must be an absolute path without '..'"),
+            (path(&self.options_file), "backup.options_file must be an absolute path without '..'"),
+            (self.keep_days <= KEEP_DAYS_MAX, "backup.keep_days must be between 0 and 36500"),
+            (
+                !(1..PENDING_WAL_MB_MIN).contains(&self.max_pending_wal_mb),
+                "backup.max_pending_wal_mb must be 0 or at least 64",
+            ),
             (path(&self.credentials_file), "backup.credentials_file must be an absolute path without '..'"),
             (path(&self.verify_dir), "backup.verify_dir must be an absolute path below /, without '..'"),
             (interval(self.interval_s), "backup.interval_s must be 0, or between 10 seconds and 366 days"),
@@ -128,7 +186,7 @@ impl BackupSettings {
 
     /// Every key with its value as the history shows it.
     #[must_use]
-    pub fn named(&self) -> [(&'static str, String); 9] {
+    pub fn named(&self) -> [(&'static str, String); 15] {
         // Single quotes mark the value of a PostgreSQL parameter, which is redacted if its name has a dot.
         let text = |value: &str| if value.is_empty() { "unset".to_string() } else { format!("\"{value}\"") };
         // A preview can show an address that has not been validated, and may contain credentials.
@@ -143,6 +201,12 @@ impl BackupSettings {
             ("backup.verify_interval_s", self.verify_interval_s.to_string()),
             ("backup.verify_dir", text(&self.verify_dir)),
             ("backup.processes", self.processes.to_string()),
+            ("backup.key_file", text(&self.key_file)),
+            ("backup.options_file", text(&self.options_file)),
+            ("backup.keep_days", self.keep_days.to_string()),
+            ("backup.incremental", self.incremental.to_string()),
+            ("backup.max_pending_wal_mb", self.max_pending_wal_mb.to_string()),
+            ("backup.stanza", text(&self.stanza)),
         ]
     }
 }

@@ -17,9 +17,7 @@ pub fn known(facts: &ClusterFacts) -> Vec<Finding> {
             "TAN0613" => (Severity::Danger, "If the primary fails, no standby will be promoted."),
             "TAN0621" => (Severity::Harm, "The member cannot take part in a failover until it has joined."),
             // Backups do not affect a failover.
-            "TAN1070" | "TAN1071" | "TAN1072" | "TAN1073" | "TAN1074" | "TAN1075" | "TAN1076" | "TAN1077" => {
-                (Severity::Harm, "")
-            }
+            code if ("TAN1070"..="TAN1082").contains(&code) => (Severity::Harm, ""),
             _ => (Severity::Danger, ""),
         };
         Finding::new(&p.code, level, &p.what, then, &p.advice)

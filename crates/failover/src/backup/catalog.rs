@@ -21,6 +21,8 @@ pub struct Catalog {
     pub histories: Vec<Lineage>,
     /// The last commit of each window, where it was searched for and found.
     pub commits: Vec<Commit>,
+    /// The position up to which the primary has archived, if known. Missing WAL before it is a gap.
+    pub archived: Option<Lsn>,
 }
 
 /// A completed backup.
@@ -46,6 +48,22 @@ pub struct Backup {
     pub repository_bytes: u64,
     /// The `Run::id` with which it is annotated.
     pub run: Option<u64>,
+    /// The label of the backup whose changes it records.
+    pub prior: Option<String>,
+    /// Whether it has pages with invalid checksums, which were copied from the primary.
+    pub has_invalid_pages: bool,
+    /// Whether files of this backup, or of one that it depends on, are damaged or missing.
+    pub has_damaged_files: bool,
+    /// Whether it is exempt from expiry.
+    pub is_held: bool,
+}
+
+impl Backup {
+    /// The label of the full backup that it depends on, or its own. The backups of a set expire together.
+    #[must_use]
+    pub fn set(&self) -> &str {
+        self.label.split('_').next().unwrap_or_default()
+    }
 }
 
 /// Consecutive segments of one timeline. A segment's number is its first LSN divided by the segment size.
@@ -81,6 +99,27 @@ impl Catalog {
         }
     }
 
+    /// Ignores the segments beyond the first missing one from `archived` on, because parallel uploads end in any order.
+    pub fn ignore_pending(&mut self, lineage: &Lineage, archived: Lsn) {
+        let mut next = self.segment_of(archived);
+        while self.has_segment(self.file_timeline(lineage, next), next) {
+            next += 1;
+        }
+        self.segments.retain(|range| range.first <= next || !lineage.contains(range.timeline));
+    }
+
+    /// Whether the newest WAL is in the history of a server whose WAL ends at `end`. If not, another server has
+    /// archived it, such as the source of a restored copy.
+    #[must_use]
+    pub fn is_continued_by(&self, lineage: &Lineage, end: Lsn) -> bool {
+        let Some(newest) = self.segments.iter().max_by_key(|range| (range.timeline, range.last)) else {
+            return true;
+        };
+        lineage.contains(newest.timeline)
+            && lineage.ancestors.starts_with(&self.lineage(Some(newest.timeline)).ancestors)
+            && newest.last <= self.segment_of(lineage.end_of(newest.timeline).unwrap_or(end))
+    }
+
     /// The history of `timeline`, by default of the highest one with archived WAL. A history file alone does not
     /// count, because skipped timelines have one too. Without a history file, no ancestors are known.
     #[must_use]
@@ -94,6 +133,12 @@ impl Catalog {
     pub fn segment_name(&self, timeline: Timeline, number: u64) -> String {
         let start = self.start_of(number).0;
         format!("{:08X}{:08X}{:08X}", timeline.0, start >> 32, self.segment_of(Lsn(start & 0xFFFF_FFFF)))
+    }
+
+    fn has_segment(&self, timeline: Timeline, number: u64) -> bool {
+        self.segments
+            .iter()
+            .any(|range| range.timeline == timeline && (range.first..=range.last).contains(&number))
     }
 
     /// The timelines that have WAL or a backup, with repetitions.

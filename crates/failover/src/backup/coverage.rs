@@ -35,6 +35,18 @@ pub enum BackupStatus {
     /// The archive lacks WAL that it needs to become consistent.
     #[display("missing-wal")]
     MissingWal,
+    /// Files that it needs are damaged or missing in the repository.
+    #[display("damaged")]
+    Damaged,
+    /// It is complete, but the database had pages with invalid checksums.
+    #[display("checksum-errors")]
+    ChecksumErrors,
+}
+
+impl BackupStatus {
+    pub(super) fn is_complete(self) -> bool {
+        matches!(self, Self::Usable | Self::ChecksumErrors)
+    }
 }
 
 /// Continuous WAL from the end of a usable backup.
@@ -59,6 +71,8 @@ pub struct Gap {
     pub from_lsn: Lsn,
     /// Where the archive continues.
     pub to_lsn: Lsn,
+    /// Whether it extends from the last segment of one backup to the first of another, as expired WAL does.
+    pub is_between_backups: bool,
 }
 
 impl Catalog {
@@ -70,10 +84,14 @@ impl Catalog {
             let forked = lineage.end_of(backup.timeline).is_some_and(|end| end < backup.stop_lsn);
             if forked || !lineage.contains(backup.timeline) {
                 BackupStatus::Abandoned
-            } else if spans.iter().any(|span| covers(span, backup)) {
-                BackupStatus::Usable
-            } else {
+            } else if backup.has_damaged_files {
+                BackupStatus::Damaged
+            } else if !spans.iter().any(|span| covers(span, backup)) {
                 BackupStatus::MissingWal
+            } else if backup.has_invalid_pages {
+                BackupStatus::ChecksumErrors
+            } else {
+                BackupStatus::Usable
             }
         };
         let mut backups: Vec<_> =
@@ -147,7 +165,13 @@ impl Catalog {
             let timeline = self.file_timeline(&coverage.lineage, number);
             let file =
                 if from_lsn < to_lsn { self.segment_name(timeline, number) } else { history_name(timeline) };
-            Gap { file, from_lsn, to_lsn }
+            let is_between_backups =
+                self.backups.iter().any(|backup| self.segment_of(backup.stop_lsn) + 1 == number)
+                    && self
+                        .backups
+                        .iter()
+                        .any(|backup| self.segment_of(backup.start_lsn) == self.segment_of(to_lsn));
+            Gap { file, from_lsn, to_lsn, is_between_backups }
         };
         let backups = || coverage.backups.iter().filter(|(_, status)| *status != BackupStatus::Abandoned);
         let Some(start) = backups().map(|(backup, _)| backup.start_lsn).min() else { return Vec::new() };
@@ -159,7 +183,7 @@ impl Catalog {
             reached = span.end;
         }
         // A backup proves that WAL was archived up to its end.
-        let stop = backups().map(|(backup, _)| backup.stop_lsn).max();
+        let stop = backups().map(|(backup, _)| backup.stop_lsn).max().max(self.archived);
         gaps.extend(stop.filter(|stop| reached < *stop).map(|stop| gap(reached, stop)));
         gaps
     }
@@ -171,42 +195,37 @@ impl Coverage {
         self.backups.iter().filter(|(_, status)| *status == BackupStatus::Usable).map(|(backup, _)| backup)
     }
 
-    /// Whether it describes these backups and no others.
-    #[must_use]
-    pub fn lists_exactly(&self, backups: &[Backup]) -> bool {
-        self.backups.len() == backups.len() && self.backups.iter().all(|(backup, _)| backups.contains(backup))
+    /// The backups that another attempt would not improve: usable ones, and copies of a database with invalid pages.
+    pub fn complete(&self) -> impl DoubleEndedIterator<Item = &Backup> {
+        self.backups.iter().filter(|(_, status)| status.is_complete()).map(|(backup, _)| backup)
+    }
+
+    /// The gaps that expiry leaves after held backups. They come first, and at least two full backups follow them.
+    pub fn expired_gaps(&self) -> impl Iterator<Item = &Gap> {
+        let later_full = |gap: &Gap| {
+            self.backups.iter().filter(|(backup, _)| backup.full && backup.start_lsn >= gap.to_lsn).count()
+        };
+        self.gaps.iter().take_while(move |gap| {
+            gap.is_between_backups && gap.from_lsn < gap.to_lsn && later_full(gap) >= 2
+        })
+    }
+
+    /// All other gaps.
+    pub fn unexpected_gaps(&self) -> impl Iterator<Item = &Gap> {
+        self.gaps.iter().skip(self.expired_gaps().count())
     }
 
     /// Why the newest archived WAL cannot be restored, if it cannot.
     #[must_use]
     pub fn broken_chain(&self) -> Option<String> {
-        let Some(newest) = self.usable().next_back() else {
+        let Some(newest) = self.complete().next_back() else {
             return Some(format!(
                 "the repository has no usable backup for timeline {}",
                 self.lineage.timeline
             ));
         };
         let gap = self.gap_after(newest)?;
-        Some(format!("WAL file {} is missing from the archive after backup {}", gap.file, newest.label))
-    }
-
-    /// The value of pgBackRest's `repo1-retention-full` that keeps `keep_full` usable full backups, since
-    /// pgBackRest counts unusable ones too. `None` if there are fewer, so that nothing may expire.
-    #[must_use]
-    pub fn retention_full(&self, keep_full: u32) -> Option<u32> {
-        let count = keep_full.max(1) as usize;
-        let mut kept: Vec<_> = self.usable().rev().filter(|backup| backup.full).take(count).collect();
-        if kept.len() < count {
-            return None;
-        }
-        kept.extend(self.usable().next_back());
-        // pgBackRest removes the labels and the WAL that precede the last backup that it counts.
-        let spares_all =
-            |last: &Backup| kept.iter().all(|b| last.label <= b.label && last.start_lsn <= b.start_lsn);
-        let mut counted = self.full_by_label().into_iter().rev().zip(1..);
-        counted
-            .find(|((last, status), _)| *status == BackupStatus::Usable && spares_all(last))
-            .map(|(_, count)| count)
+        Some(format!("WAL file {} is missing or damaged after backup {}", gap.file, newest.label))
     }
 
     /// The full backups in pgBackRest's order. It differs from WAL order if two primaries overlapped.

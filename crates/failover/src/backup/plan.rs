@@ -8,7 +8,7 @@ use derive_more::Display;
 
 use super::catalog::{Backup, Catalog};
 use super::coverage::{BackupStatus, Coverage, Window, consistent_at, history_name};
-use super::timestamp::Timestamp;
+use super::timestamp::{Timestamp, ambiguous_zone};
 
 /// PostgreSQL's limit for the name of a restore point.
 const NAME_BYTES_MAX: usize = 63;
@@ -54,6 +54,17 @@ pub enum PlanError {
     /// A time lacks its zone.
     #[display("restore target '{_0}' has no time zone; append one, as in '{_0}+00' for UTC")]
     NoTimeZone(String),
+    /// A time has an abbreviation that stands for these offsets.
+    #[display("the time zone of restore target '{_0}' is ambiguous; replace it with {_1}")]
+    AmbiguousTimeZone(String, &'static str),
+    /// Files that the backup with this label needs are damaged.
+    #[display("backup '{_0}' is damaged; run 'tanist backup list' and choose a usable one")]
+    Damaged(String),
+    /// Only the backup with this label, which has invalid pages, leads to the target.
+    #[display(
+        "the restore needs backup '{_0}', which has pages with invalid checksums; use --backup {_0} to restore it anyway"
+    )]
+    ChecksumErrors(String),
     /// There is nothing to start from.
     #[display("the repository has no usable backup; run 'tanist backup list' to see its contents")]
     NoBackup,
@@ -74,7 +85,7 @@ pub enum PlanError {
     TooLate(String),
     /// Recovery would stop at this missing file.
     #[display(
-        "the restore target cannot be reached because WAL file {_0} is missing from the archive; run \
+        "the restore target cannot be reached because WAL file {_0} is missing, damaged or expired; run \
          'tanist backup list' and choose a target in one of the windows"
     )]
     MissingWal(String),
@@ -93,10 +104,11 @@ impl PlanError {
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
-            Self::BadTarget(_) | Self::NoTimeZone(_) => "TAN1003",
+            Self::BadTarget(_) | Self::NoTimeZone(_) | Self::AmbiguousTimeZone(..) => "TAN1003",
             Self::NoBackup | Self::NoSuchBackup(_) => "TAN1004",
             Self::TooEarly(_) | Self::TooLate(_) => "TAN1005",
             Self::MissingWal(_) => "TAN1006",
+            Self::Damaged(_) | Self::ChecksumErrors(_) => "TAN1008",
             Self::Abandoned(..) | Self::NoSuchTimeline(_) => "TAN1007",
         }
     }
@@ -115,6 +127,8 @@ impl FromStr for Target {
             Ok(Self::Time(time))
         } else if Timestamp::parse(&alloc::format!("{text}Z")).is_some() {
             Err(PlanError::NoTimeZone(text.into()))
+        } else if let Some(offsets) = ambiguous_zone(text) {
+            Err(PlanError::AmbiguousTimeZone(text.into(), offsets))
         } else if let Ok(lsn) = text.parse() {
             Ok(Self::Lsn(lsn))
         } else if !is_name(text) || resembles_other_target(&text.to_ascii_lowercase()) {
@@ -178,6 +192,38 @@ impl Catalog {
         target: &Target,
         label: Option<&str>,
     ) -> Result<RestorePlan, PlanError> {
+        let label = if let Target::Backup(label) = target { Some(label.as_str()) } else { label };
+        // A backup with invalid pages is better than none, but only the operator may choose it.
+        let mut tolerant = self.clone();
+        tolerant.backups.iter_mut().for_each(|backup| backup.has_invalid_pages = false);
+        let fallback = tolerant.plan_from_usable(lineage, target, label);
+        if label.is_some() {
+            return fallback;
+        }
+        self.plan_from_usable(lineage, target, None)
+            .map_err(|why| fallback.map_or(why, |plan| PlanError::ChecksumErrors(plan.backup.label)))
+    }
+
+    /// Plans a restore test to `lsn`, from the newest backup that ended by `before_ms`, or else from the oldest of the
+    /// window. A test that directly follows a backup thus takes as long as a restore just before that backup.
+    ///
+    /// # Errors
+    /// Why `lsn` cannot be reached.
+    pub fn plan_test(&self, lineage: &Lineage, lsn: Lsn, before_ms: u64) -> Result<RestorePlan, PlanError> {
+        let (target, coverage) = (Target::Lsn(lsn), self.coverage(lineage));
+        let from = self.plan(lineage, &target, None)?.window.from_lsn;
+        let candidates = || coverage.usable().filter(|backup| (from..=lsn).contains(&backup.stop_lsn));
+        let chosen =
+            candidates().rfind(|backup| backup.stopped_ms <= before_ms).or_else(|| candidates().next());
+        self.plan(lineage, &target, chosen.map(|backup| &*backup.label))
+    }
+
+    fn plan_from_usable(
+        &self,
+        lineage: &Lineage,
+        target: &Target,
+        label: Option<&str>,
+    ) -> Result<RestorePlan, PlanError> {
         if self.backups.is_empty() {
             return Err(PlanError::NoBackup);
         }
@@ -186,7 +232,7 @@ impl Catalog {
             return Err(PlanError::NoSuchTimeline(lineage.timeline));
         }
         let coverage = self.coverage(lineage);
-        let label = if let Target::Backup(label) = target { Some(label.as_str()) } else { label };
+
         let backup = match label {
             Some(label) => labeled(&coverage, label)?,
             None if !has_history && self.backups.iter().all(|backup| backup.timeline < lineage.timeline) => {
@@ -224,7 +270,8 @@ impl Catalog {
 
 fn labeled<'a>(coverage: &'a Coverage, label: &str) -> Result<&'a Backup, PlanError> {
     match coverage.backups.iter().find(|(backup, _)| backup.label == label) {
-        Some((backup, BackupStatus::Usable)) => Ok(backup),
+        Some((backup, BackupStatus::Usable | BackupStatus::ChecksumErrors)) => Ok(backup),
+        Some((_, BackupStatus::Damaged)) => Err(PlanError::Damaged(label.into())),
         Some((backup, BackupStatus::Abandoned)) => Err(PlanError::Abandoned(label.into(), backup.timeline)),
         Some((backup, BackupStatus::MissingWal)) => {
             Err(blocked(coverage, backup).unwrap_or(PlanError::NoBackup))

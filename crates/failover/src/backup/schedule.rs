@@ -12,7 +12,7 @@ use cluster::state::Phase;
 use cluster::{ClusterState, NodeId, Report};
 
 use super::catalog::Backup;
-use super::coverage::{BackupStatus, Coverage};
+use super::coverage::Coverage;
 
 const HOUR_MS: u64 = 3_600_000;
 /// The first Sunday of Unix time.
@@ -63,6 +63,8 @@ pub enum BackupStep<'a> {
     Full,
     /// Take a differential backup.
     Differential,
+    /// Take an incremental backup.
+    Incremental,
 }
 
 impl Due {
@@ -179,15 +181,30 @@ pub fn backup_step<'a>(
     if coverage.broken_chain().is_some() {
         return BackupStep::Full;
     }
-    if let Some(done) = coverage.usable().rfind(|backup| backup.run == Some(run.id)) {
+    if let Some(done) = coverage.complete().rfind(|backup| backup.run == Some(run.id)) {
         return BackupStep::Record(done);
     }
     // pgBackRest bases a differential backup on the newest full one, even if that is abandoned.
     let has_base = coverage.full_by_label().last().is_some_and(|(base, status)| {
         let next = next_interval_ms(settings, settings.full_interval_s, plausible(base.stopped_ms, now_ms));
-        *status == BackupStatus::Usable && next.is_some_and(|next| now_ms < next)
+        status.is_complete() && next.is_some_and(|next| now_ms < next)
     });
-    if has_base && !run.full { BackupStep::Differential } else { BackupStep::Full }
+    if !has_base || run.full {
+        return BackupStep::Full;
+    }
+    // An incremental backup is based on the last label, in the same way.
+    let prior = coverage.backups.iter().max_by_key(|(backup, _)| &backup.label);
+    if settings.incremental && prior.is_some_and(|(_, status)| status.is_complete()) {
+        BackupStep::Incremental
+    } else {
+        BackupStep::Differential
+    }
+}
+
+/// Whether the primary gives up `pending_bytes` of unarchived WAL to stay available.
+#[must_use]
+pub fn must_discard_wal(settings: &BackupSettings, pending_bytes: u64) -> bool {
+    settings.max_pending_wal_mb > 0 && pending_bytes > u64::from(settings.max_pending_wal_mb) << 20
 }
 
 /// The change with which the primary records that the chain has broken or healed. `state` must have been read

@@ -1,4 +1,5 @@
 //! Tests of the backup decisions.
 
 mod restores;
+mod retention;
 mod runs;

@@ -7,6 +7,17 @@ const SECOND_US: u64 = 1_000_000;
 const DAY_S: u64 = 86_400;
 const YEAR_MIN: u64 = 1970;
 const YEAR_MAX: u64 = 9999;
+/// The abbreviations that have one meaning in the time zone database, from which PostgreSQL's log takes them.
+const ZONES: &str = "Z=+00 UTC=+00 GMT=+00 WET=+00 WEST=+01 BST=+01 CET=+01 MET=+01 WAT=+01 CEST=+02 MEST=+02 EET=+02 \
+    CAT=+02 SAST=+02 EEST=+03 EAT=+03 IDT=+03 MSK=+03 PKT=+05 WIB=+07 WITA=+08 HKT=+08 AWST=+08 WIT=+09 JST=+09 KST=+09 \
+    ACST=+0930 AEST=+10 ChST=+10 ACDT=+1030 AEDT=+11 NZST=+12 NZDT=+13 NDT=-0230 ADT=-03 NST=-0330 AST=-04 EDT=-04 \
+    EST=-05 MDT=-06 MST=-07 PDT=-07 AKDT=-08 AKST=-09 HDT=-09 HST=-10 SST=-11";
+const AMBIGUOUS_ZONES: [(&str, &str); 4] = [
+    ("CST", "-06 (North America), +08 (China) or -05 (Cuba)"),
+    ("CDT", "-05 (North America) or -04 (Cuba)"),
+    ("IST", "+05:30 (India), +02 (Israel) or +01 (Ireland)"),
+    ("PST", "-08 (North America) or +08 (Philippines)"),
+];
 
 /// Unix microseconds. It is displayed in UTC as PostgreSQL reads it: `2026-03-01 14:30:00.25+00`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,7 +36,7 @@ impl Timestamp {
         self.0 / 1000
     }
 
-    /// Reads `YYYY-MM-DD HH:MM[:SS[.FFFFFF]]` and a zone: `Z`, `UTC`, `GMT`, `+HH`, `+HHMM` or `+HH:MM`.
+    /// Reads `YYYY-MM-DD HH:MM[:SS[.FFFFFF]]` and a zone: an unambiguous abbreviation, `+HH`, `+HHMM` or `+HH:MM`.
     /// `T` may replace the space.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
@@ -33,9 +44,8 @@ impl Timestamp {
         let (clock, zone) = rest.split_at(rest.find(|c: char| !matches!(c, '0'..='9' | ':' | '.'))?);
         let local_us = parse_days(date)? * DAY_S * SECOND_US + parse_clock_us(clock)?;
         let zone = zone.trim();
-        if ["Z", "UTC", "GMT"].iter().any(|name| zone.eq_ignore_ascii_case(name)) {
-            return Some(Self(local_us));
-        }
+        let mut known = ZONES.split(' ').filter_map(|entry| entry.split_once('='));
+        let zone = known.find(|(name, _)| zone.eq_ignore_ascii_case(name)).map_or(zone, |(_, offset)| offset);
         let (hours, minutes) = zone.strip_prefix(['+', '-'])?.split_at_checked(2)?;
         let minutes = if minutes.is_empty() { "00" } else { minutes.strip_prefix(':').unwrap_or(minutes) };
         let offset_us = (number(hours, 2, 15)? * 60 + number(minutes, 2, 59)?) * 60 * SECOND_US;
@@ -60,6 +70,13 @@ impl fmt::Display for Timestamp {
         let fraction = fraction.trim_end_matches(['0', '.']);
         write!(f, "{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}{fraction}+00")
     }
+}
+
+/// The possible offsets, if `text` is a time with an ambiguous abbreviation.
+pub(super) fn ambiguous_zone(text: &str) -> Option<&'static str> {
+    let (time, zone) = text.rsplit_once(' ')?;
+    Timestamp::parse(&format!("{time}Z"))?;
+    AMBIGUOUS_ZONES.iter().find(|(name, _)| zone.eq_ignore_ascii_case(name)).map(|(_, offsets)| *offsets)
 }
 
 fn parse_days(date: &str) -> Option<u64> {

@@ -29,7 +29,8 @@ pub async fn fetch(
     let (program, args) = match replica.pgbackrest.split_first() {
         Some((program, options)) => {
             let (ours, to) = (format!("--pg1-path={}", pgdata.display()), path.display().to_string());
-            let more = [&ours, "--no-archive-async", "archive-get", name, &to].map(String::from);
+            let mode = if replica.prefetches { "--archive-async" } else { "--no-archive-async" };
+            let more = [&ours, mode, "archive-get", name, &to].map(String::from);
             (program.as_str(), [options, &more].concat())
         }
         None => ("/bin/sh", vec!["-c".to_string(), replica.restore_line(name, to)]),

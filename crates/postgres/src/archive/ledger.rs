@@ -48,6 +48,9 @@ pub(super) struct ArchiveLedger {
     /// When a primary last advanced the position, in Unix milliseconds. Unlike `pg_stat_archiver`, it survives a failover.
     #[serde(default)]
     pub last_ms: Option<u64>,
+    /// See `ArchiveReport::missing_before`.
+    #[serde(default)]
+    pub missing_before: Option<Lsn>,
 }
 
 /// An inherited file that is to be retried.
@@ -110,6 +113,13 @@ pub(super) fn gap_warning(dir: &NodeDir) -> Option<String> {
          Complete the archive or take a new base backup, then remove {}.",
         gaps_dir(dir).display()
     ))
+}
+
+/// Removes the markers of recorded gaps. Copies of segments stay.
+pub(super) fn forget_gaps(dir: &NodeDir) {
+    for name in gap_names(dir) {
+        let _ = fs::remove_file(gaps_dir(dir).join(format!("{name}.missing")));
+    }
 }
 
 fn gap_names(dir: &NodeDir) -> Vec<String> {

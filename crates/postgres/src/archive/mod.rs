@@ -6,15 +6,18 @@
 //! 1. The primary reports how far it has archived.
 //! 2. Each standby records that position and retains the WAL after it in a replication slot.
 //! 3. A new primary marks the segments from that position up to its switch point as ready.
+//! 4. If the slot was invalidated and it lacks some of them, the former primary keeps those (`backlog`).
 //!
 //! Nothing here writes to the archive: the server's own archiver does.
 
+mod backlog;
 pub mod fetch;
 mod gaps;
 mod ledger;
 mod retry;
 mod status;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Instant, UNIX_EPOCH};
 
@@ -25,7 +28,7 @@ use nix::unistd::Pid;
 use os::durable;
 use os::sync::Mutex;
 
-use crate::archive::ledger::{ArchiveLedger, gap_warning, record_gap};
+use crate::archive::ledger::{ArchiveLedger, forget_gaps, gap_warning, record_gap};
 use crate::archive::status::WalDir;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
@@ -36,7 +39,8 @@ pub use ledger::ArchivePosition;
 struct ArchiverState {
     ledger: Option<ArchiveLedger>,
     gaps: Option<String>,
-    repository_warning: Option<String>,
+    /// The warnings of the backup tasks, by error code.
+    warnings: BTreeMap<&'static str, String>,
     /// The file on which the archiver is failing.
     failing: Option<String>,
     /// When deferred segments were last retried, and `failed_count` at that time.
@@ -53,6 +57,7 @@ impl ArchiverState {
         ArchiveReport {
             last_ms: ledger.and_then(|ledger| ledger.last_ms),
             failing: self.failing.is_some(),
+            missing_before: ledger.and_then(|ledger| ledger.missing_before),
             pending_bytes: behind.checked_div(self.segment_bytes).unwrap_or(0) * self.segment_bytes,
         }
     }
@@ -115,14 +120,27 @@ impl Archiver {
     pub async fn follow_archiving(
         &self,
         archived: Option<ArchivePosition>,
-        last_ms: Option<u64>,
+        report: Option<&ArchiveReport>,
     ) -> Result<()> {
         let _turn = self.turn.lock().await;
-        let ledger =
-            archived.map(|archived| ArchiveLedger { archived, own_from: None, deferred: [].into(), last_ms });
+        let (last_ms, missing_before) =
+            report.map_or((None, None), |report| (report.last_ms, report.missing_before));
+        let ledger = archived.map(|archived| ArchiveLedger {
+            archived,
+            own_from: None,
+            deferred: [].into(),
+            last_ms,
+            missing_before,
+        });
         self.state.lock().failing = None;
         if ledger == self.ledger() {
             return Ok(());
+        }
+        if let Some(before) = missing_before {
+            let kept = self.keep_backlog(before).await;
+            let warning = kept.as_ref().err().map(|why| format!("unarchived WAL could not be kept ({why}). Free up space before the next checkpoint removes it"));
+            self.set_warning("TAN0463", warning);
+            kept?;
         }
         self.set_ledger(ledger)?;
         // A former primary or a rewound server would archive these again after its next promotion.
@@ -154,11 +172,13 @@ impl Archiver {
         let first_own = wal.first_own();
         let mut first = known.map_or(first_own, |lsn| wal.form.segment_of(lsn.0).min(first_own));
         let (present, missing): (Vec<u64>, Vec<u64>) = (first..first_own).partition(|n| wal.has(*n));
+        let mut missing_before = own.as_ref().and_then(|ledger| ledger.missing_before);
         if let Some((from, to)) = missing.first().zip(missing.last()) {
             let range =
                 if from == to { wal.name(*to) } else { format!("{}-{}", wal.name(*from), wal.name(*to)) };
             record_gap(&self.pg.site.dir, &range, None, self.pg.site.run_as)?;
             first = to + 1;
+            missing_before = Some(Lsn(wal.form.segment_start(first)));
         }
         present.iter().try_for_each(|number| wal.mark_ready(&wal.name(*number), self.pg.site.run_as))?;
         durable::sync_dir(&wal.pg_wal.join("archive_status"))?;
@@ -173,7 +193,13 @@ impl Archiver {
         self.wake_archiver();
         let own_from = Some(Lsn(wal.form.segment_start(first_own)));
         let last_ms = own.and_then(|ledger| ledger.last_ms);
-        self.set_ledger(Some(ArchiveLedger { archived, own_from, deferred: [].into(), last_ms }))?;
+        self.set_ledger(Some(ArchiveLedger {
+            archived,
+            own_from,
+            deferred: [].into(),
+            last_ms,
+            missing_before,
+        }))?;
         Ok(known)
     }
 
@@ -228,9 +254,21 @@ impl Archiver {
         PausedArchiver(pids)
     }
 
-    /// Sets or clears the warning that this standby cannot use the backup repository.
-    pub fn set_repository_warning(&self, warning: Option<String>) {
-        self.state.lock().repository_warning = warning;
+    /// Whether this member has recorded a gap in the archive.
+    pub fn has_gaps(&self) -> bool {
+        self.state.lock().gaps.is_some()
+    }
+
+    /// Ends the warning about recorded gaps, once they were filled or a backup follows them.
+    pub fn forget_gaps(&self) {
+        forget_gaps(&self.pg.site.dir);
+    }
+
+    /// Sets or clears this member's warning `code`, which consists of a fact and a remedy.
+    pub fn set_warning(&self, code: &'static str, text: Option<String>) {
+        let warnings = &mut self.state.lock().warnings;
+        warnings.remove(code);
+        warnings.extend(text.map(|text| (code, text)));
     }
 
     /// Has the archiver try again without its usual delay. A paused one stays paused.
@@ -248,7 +286,7 @@ impl Archiver {
     pub(crate) fn report_archiving(&self, server: &mut ServerReport, leading: Option<&mut LeaderReport>) {
         let state = self.state.lock();
         server.warnings.extend(state.gaps.clone());
-        server.warnings.extend(state.repository_warning.clone());
+        server.warnings.extend(state.warnings.iter().map(|(code, text)| format!("{code}: {text}")));
         let timeline = server.lineage.timeline;
         let own = state.ledger.as_ref().filter(|l| l.is_own(timeline));
         let Some(leading) = leading else { return };

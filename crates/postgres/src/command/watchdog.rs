@@ -25,6 +25,8 @@ pub struct Watchdog {
     pub(super) limit: Duration,
     output_bytes: AtomicU64,
     waiting: AtomicBool,
+    /// The counter of `/proc/PID/io` that shows reading.
+    reads: &'static str,
 }
 
 /// Counters of a process tree.
@@ -39,7 +41,13 @@ impl Watchdog {
     /// Allows `limit` without progress.
     #[must_use]
     pub fn new(limit: Duration) -> Self {
-        Self { limit, output_bytes: AtomicU64::new(0), waiting: AtomicBool::new(false) }
+        Self { limit, output_bytes: AtomicU64::new(0), waiting: AtomicBool::new(false), reads: "read_bytes:" }
+    }
+
+    /// The same for a program that writes nothing, so that reading from the network counts as progress.
+    #[must_use]
+    pub fn counting_reads(limit: Duration) -> Self {
+        Self { reads: "rchar:", ..Self::new(limit) }
     }
 
     /// Records the size of the program's output, which a daemon may write on its behalf.
@@ -55,9 +63,10 @@ impl Watchdog {
     /// Returns once process `pid` has not advanced for the limit.
     pub async fn stalled(&self, pid: i32) {
         let (mut last, mut idle_samples) = (Activity::default(), 0);
+        let reads = self.reads;
         while idle_samples < SAMPLES {
             tokio::time::sleep(self.limit / SAMPLES).await;
-            let Ok(Some(mut now)) = off_loop(move || Ok(activity(pid))).await else { continue };
+            let Ok(Some(mut now)) = off_loop(move || Ok(activity(pid, reads))).await else { continue };
             now.bytes += self.output_bytes.load(Ordering::Relaxed);
             let syncs = now.disk_waits != 0 && now.disk_waits != last.disk_waits;
             if syncs || now.bytes.abs_diff(last.bytes) >= BYTES_MIN || self.waiting.load(Ordering::Relaxed) {
@@ -70,7 +79,7 @@ impl Watchdog {
 }
 
 /// `None` if the kernel does not show the I/O counters of one of the processes.
-fn activity(root: i32) -> Option<Activity> {
+fn activity(root: i32, reads: &str) -> Option<Activity> {
     let mut all = Activity::default();
     for pid in tree::family(root) {
         // In a container root lacks CAP_SYS_PTRACE, but the process's own user may read the counters.
@@ -78,7 +87,7 @@ fn activity(root: i32) -> Option<Activity> {
         let read = || fs::read_to_string(format!("/proc/{pid}/io"));
         let io =
             read().or_else(|_| RunAs { uid: owner.uid(), gid: owner.gid() }.with_its_rights(read)).ok()?;
-        all.bytes += counter(&io, "wchar:") + counter(&io, "read_bytes:");
+        all.bytes += counter(&io, "wchar:") + counter(&io, reads);
         if tree::state_of(pid) == Some('D') {
             let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
             all.disk_waits += counter(&status, "voluntary_ctxt_switches:");

@@ -28,6 +28,8 @@ pub struct ReplicaMethods {
     pub tablespaces: BTreeMap<String, String>,
     /// Path and options of the pgBackRest that reads the archive; or empty.
     pub pgbackrest: Vec<String>,
+    /// Whether that pgBackRest has a spool directory, into which it can download the following segments in parallel.
+    pub prefetches: bool,
     /// Else a line for the shell, with `%f` and `%p`; or empty.
     pub restore_command: String,
 }

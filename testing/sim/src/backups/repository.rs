@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use cluster::lineage::Branch;
 use cluster::{Lineage, Lsn, Timeline};
-use failover::backup::{Backup, Catalog, Commit, RestorePlan, Target, Timestamp};
+use failover::backup::{Backup, Catalog, Commit, Expiry, RestorePlan, Target, Timestamp};
 
 const SEGMENT: u64 = 4;
 
@@ -115,18 +115,29 @@ impl Repository {
         is_valid
     }
 
-    /// Keeps `count` full backups by label, and the segments from the first one's on by file name.
-    pub fn expire(&mut self, count: u32) {
-        let first = self.backups.values().rev().filter(|backup| backup.full).nth(count as usize - 1);
-        if let Some(first) = first.cloned() {
-            self.backups = self.backups.split_off(&first.label);
-            self.segments = self.segments.split_off(&(first.timeline, first.start_lsn.0 / SEGMENT));
+    /// Removes backups, and the segments that precede a backup by file name and belong to no other.
+    pub fn expire(&mut self, expiry: &Expiry) {
+        for set in &expiry.sets {
+            self.backups.retain(|_, backup| {
+                assert!(backup.set() != set || !backup.is_held);
+                backup.set() != set
+            });
         }
+        let Some(first) = expiry.wal_before.as_ref().and_then(|label| self.backups.get(label)) else {
+            return;
+        };
+        let own = |b: &Backup| (b.timeline, b.start_lsn.0 / SEGMENT)..=(b.timeline, b.stop_lsn.0 / SEGMENT);
+        let earlier = || self.backups.values().filter(|backup| backup.label < first.label);
+        self.segments
+            .retain(|name, _| name >= own(first).start() || earlier().any(|b| own(b).contains(name)));
     }
 
     /// The number of full backups that can be restored whatever failover follows.
     pub fn safe_full(&self, primary: &Server) -> u32 {
-        self.backups.values().map(|b| u32::from(b.full && primary.preserves(b) && self.has_wal(b))).sum()
+        self.backups
+            .values()
+            .map(|b| u32::from(b.full && !b.has_invalid_pages && primary.preserves(b) && self.has_wal(b)))
+            .sum()
     }
 
     /// Whether `run` has a backup from which the archive leads to the newest segment of the primary's timeline.
@@ -145,6 +156,9 @@ impl Repository {
         let backup = &plan.backup;
         let (mut timeline, mut number) = (backup.timeline, backup.start_lsn.0 / SEGMENT);
         let Some(history) = self.histories.get(&plan.timeline) else { return false };
+        if self.backups[&backup.label].has_invalid_pages {
+            return false;
+        }
         // Like PostgreSQL, read each segment from the newest timeline that has it, and never go back.
         while let Some((found, records)) = (timeline.0..=plan.timeline.0)
             .rev()

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use api::backups::{BackupBody, BackupList, BackupRun, RunState};
+use api::backups::{BackupBody, BackupHold, BackupList, BackupRun, RunState};
 use api::endpoints::AccessRole;
 use axum::http::StatusCode;
-use cluster::backup::{BackupChange, Job};
+use cluster::backup::{BackupChange, EXTENDED_LEVEL, Job};
 use cluster::{ClusterState, CommandRefusal};
 use tokio::time::timeout;
 
@@ -39,8 +39,7 @@ pub(crate) async fn list_backups(api: ApiState, request: Request) -> HttpResult<
         ));
     }
     calls::list(&api.dispatcher.backups).await.map_err(|why| {
-        let coded = why.split_once(": ").filter(|(code, _)| code.starts_with("TAN"));
-        let (code, what) = coded.unwrap_or(("TAN1042", &why));
+        let (code, what) = split_code(&why);
         let advice = "'tanist backup list --repository' reads the repository without an agent";
         problem(StatusCode::SERVICE_UNAVAILABLE, code, what, advice)
     })
@@ -61,6 +60,33 @@ pub(crate) async fn show_backup_run(api: ApiState, id: String, _: Request) -> Ht
 
 pub(crate) async fn show_restore_test(api: ApiState, id: String, _: Request) -> HttpResult<BackupRun> {
     show_run(&api, Job::Verify, &id).await
+}
+
+pub(crate) async fn hold_backup(api: ApiState, label: String, _: Request) -> HttpResult<BackupHold> {
+    set_hold(&api, label, true).await
+}
+
+pub(crate) async fn release_backup(api: ApiState, label: String, _: Request) -> HttpResult<BackupHold> {
+    set_hold(&api, label, false).await
+}
+
+async fn set_hold(api: &ApiState, label: String, held: bool) -> HttpResult<BackupHold> {
+    require_membership(api)?;
+    require_repository(&api.store.state())?;
+    // An older primary would expire the backup regardless.
+    if api.store.state().level < EXTENDED_LEVEL {
+        let what = format!("holding a backup requires compatibility level {EXTENDED_LEVEL}");
+        return Err(conflict("TAN0130", &what, "Upgrade every member first"));
+    }
+    calls::set_hold(&api.dispatcher.backups, label.clone(), held).await.map_err(|why| {
+        let (code, what) = split_code(&why);
+        conflict(code, what, "'tanist backup list' shows the held backups")
+    })?;
+    Ok(BackupHold { label, held })
+}
+
+fn split_code(error: &str) -> (&str, &str) {
+    error.split_once(": ").filter(|(code, _)| code.starts_with("TAN")).unwrap_or(("TAN1042", error))
 }
 
 async fn request_run(api: &ApiState, job: Job, full: bool) -> HttpResult<BackupRun> {

@@ -12,6 +12,7 @@ use host_config::check_address;
 use postgres::unlogged::UnloggedReport;
 use tokio::time::timeout;
 
+use crate::backups::backlog::has_kept_wal;
 use crate::http::ApiState;
 use crate::http::idempotent::ensure;
 use crate::http::reply::{
@@ -127,6 +128,14 @@ pub(crate) async fn remove_member(api: ApiState, node: String, request: Request)
     let node = parse_node(&node)?;
     let apply = async {
         must_leave_a_majority(&api, &node)?;
+        if api.shared.aged().forecast_input().alive(&node).is_some_and(has_kept_wal) {
+            let what = format!("{node} has unarchived WAL that no other member has");
+            return Err(conflict(
+                "TAN1080",
+                &what,
+                "Repair the backup repository first; see 'tanist status'",
+            ));
+        }
         let state = submit(&api, Change::RemoveMember { node: node.clone() }).await?;
         Ok(done(&state, format!("removing member {node}"), false))
     };

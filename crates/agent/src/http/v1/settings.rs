@@ -96,19 +96,7 @@ pub(crate) async fn set_settings(
     })?;
     settings.parameters =
         settings.parameters.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
-    // A client that does not know the newer settings must not clear them.
-    if sent["settings"].get("proxy").is_none() {
-        settings.proxy = state.settings.proxy.clone();
-    }
-    if sent["settings"].get("backup").is_none() {
-        settings.backup = state.settings.backup.clone();
-    }
-    if sent["settings"].get("switchover_grace_ms").is_none() {
-        settings.switchover_grace_ms = state.settings.switchover_grace_ms;
-    }
-    if sent["settings"].get("trusted_proxies").is_none() {
-        settings.trusted_proxies.clone_from(&state.settings.trusted_proxies);
-    }
+    let mut settings = keep_omitted(&settings, &state.settings, &sent["settings"]);
     // Settings that were filled in from this agent's state must not overwrite a concurrent change.
     let from = asked.from.or(asked.settings.is_none().then_some(state.settings_since));
     let dry_run = asked.dry_run;
@@ -126,6 +114,29 @@ pub(crate) async fn set_settings(
         ..SettingsOutcome::default()
     };
     ensure_with(&api, &request.head, Goal::Settings(&settings), apply, unchanged).await
+}
+
+/// Takes the newer settings that a request omits from `current`, because its client may not know them.
+fn keep_omitted(asked: &Settings, current: &Settings, sent: &serde_json::Value) -> Settings {
+    const NEWER: [&str; 10] = [
+        "/proxy",
+        "/switchover_grace_ms",
+        "/trusted_proxies",
+        "/backup",
+        "/backup/key_file",
+        "/backup/options_file",
+        "/backup/keep_days",
+        "/backup/incremental",
+        "/backup/max_pending_wal_mb",
+        "/backup/stanza",
+    ];
+    let (mut merged, current) = (serde_json::json!(asked), serde_json::json!(current));
+    for path in NEWER.into_iter().filter(|path| sent.pointer(path).is_none()) {
+        if let Some((value, kept)) = merged.pointer_mut(path).zip(current.pointer(path)) {
+            value.clone_from(kept);
+        }
+    }
+    serde_json::from_value(merged).expect("every value comes from valid settings")
 }
 
 /// Has settings agreed that no member's PostgreSQL would refuse.
@@ -154,8 +165,7 @@ pub(crate) async fn change(
     accepted(&validation, &settings, were_in_force)?;
     // A repository that has failed must not block changes of other settings.
     let (old, new) = (&before.settings.backup, &settings.backup);
-    if new.is_enabled() && (old.repository != new.repository || old.credentials_file != new.credentials_file)
-    {
+    if new.is_enabled() && old.access() != new.access() {
         if !validation.check_repository(&api.dispatcher, new).await {
             let what = "no data member could examine the backup repository";
             return Err(problem(StatusCode::SERVICE_UNAVAILABLE, "TAN1042", what, SEE_STATUS));

@@ -4,7 +4,7 @@
 //!   check ─▶ Started ─▶ Recovered ─▶ Reset ─▶ Installing ─▶ the configuration is written
 //!                       (a pause)
 //! ```
-//! The stage is recorded on disk. An interrupted restore starts over from `Started`, and continues from any other.
+//! The stage is recorded on disk. A restore that failed or was killed continues from there.
 
 mod record;
 mod reset;
@@ -75,46 +75,57 @@ pub async fn dry_run(request: &Request) -> Result<(Summary, Outcome), HostError>
 /// Restores to the target, and completes the restore unless it is to pause.
 ///
 /// # Errors
-/// A check or a step failed. The files are kept only if the target was reached.
+/// A check or a step failed. The files are kept if the restore can continue.
 pub async fn start(request: &Request, report: Report<'_>) -> Result<(Summary, Outcome), HostError> {
     source::parse(&request.source)?;
     if !request.pause && request.host.is_none() {
         return Err(no_host());
     }
-    discard_unfinished(&request.data_dir).await?;
-    let (mut work, changed) = match Workspace::open(&request.data_dir)? {
-        Some(work) if work.record.can_continue(&request.source, request.pause) => (work, false),
-        Some(_) => return Err(restore_in_progress(&request.data_dir)),
-        None => {
+    let found = Workspace::open(&request.data_dir)?;
+    let changed = found.as_ref().is_none_or(|work| work.record.stage == Stage::Started);
+    let mut work = match found {
+        Some(work) if work.record.can_continue(&request.source, request.pause) => {
+            work.resume(request.source.clone(), report).await?
+        }
+        Some(work) if work.record.stage != Stage::Started => {
+            return Err(restore_in_progress(&request.data_dir));
+        }
+        other => {
+            if let Some(work) = other {
+                // A mistyped command must not discard the files.
+                Source::plan(&request.source, &request.data_dir, request.pg_bin.as_deref(), false).await?;
+                work.discard().await?;
+            }
             let source = check(request).await?;
-            (Workspace::recover(&request.data_dir, source, request.pause, report).await?, true)
+            Workspace::recover(&request.data_dir, source, request.pause, request.host.clone(), report).await?
         }
     };
     work.remember(request.host.clone())?;
-    if !request.pause {
-        return complete(work, report).await;
-    }
-    let (sockets, has_host) = (work.attach(report).await?, work.record.host.is_some());
-    Ok((work.record.summary, Outcome::Paused { sockets, changed, has_host }))
+    if request.pause { pause(work, changed, report).await } else { complete(work, report).await }
 }
 
 /// Completes the restore in `data_dir`. A `host` replaces the one that was given before.
 ///
 /// # Errors
-/// No restore has reached its target, or a step failed. The call may then be repeated.
+/// There is no such restore, or a step failed. The call may then be repeated.
 pub async fn resume(
     data_dir: &Path,
     host: Option<NewHost>,
     report: Report<'_>,
 ) -> Result<(Summary, Outcome), HostError> {
-    let Some(mut work) = Workspace::open(data_dir)?.filter(|work| work.record.stage != Stage::Started) else {
+    let Some(mut work) = Workspace::open(data_dir)?
+        .filter(|work| work.record.stage != Stage::Started || work.record.is_resumable)
+    else {
         return Err(HostError::Restore(format!(
             "TAN1057: no restore is paused in '{}'. Check --data-dir, or repeat the command that began the restore",
             data_dir.display()
         )));
     };
     work.remember(host)?;
-    complete(work, report).await
+    let (section, must_pause) =
+        (work.record.source.clone(), work.record.pause && work.record.stage == Stage::Started);
+    let work = work.resume(section, report).await?;
+    if must_pause { pause(work, true, report).await } else { complete(work, report).await }
 }
 
 /// Stops and deletes the restore in `data_dir`. Returns whether there was one.
@@ -172,6 +183,15 @@ fn check_directory(data_dir: &Path) -> Result<(), HostError> {
         "TAN1055: '{shown}' is not empty: it contains '{}'. {ADVICE}",
         found.display()
     )))
+}
+
+async fn pause(
+    mut work: Workspace,
+    changed: bool,
+    report: Report<'_>,
+) -> Result<(Summary, Outcome), HostError> {
+    let (sockets, has_host) = (work.attach(report).await?, work.record.host.is_some());
+    Ok((work.record.summary, Outcome::Paused { sockets, changed, has_host }))
 }
 
 async fn complete(mut work: Workspace, report: Report<'_>) -> Result<(Summary, Outcome), HostError> {

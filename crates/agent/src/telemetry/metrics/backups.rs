@@ -39,4 +39,9 @@ pub(super) fn write(page: &mut MetricsPage, backups: &BackupSummary, now_ms: u64
         "Duration of the last successful restore test. Absent before the first one, or if backups are off.",
         backups.verify_duration_ms.map(seconds),
     );
+    gauge(
+        "backup_restore_duration_seconds",
+        "Time that the last successful restore test took to restore the files and replay the WAL. Absent if unknown.",
+        backups.restore_duration_ms.map(seconds),
+    );
 }

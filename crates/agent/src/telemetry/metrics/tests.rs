@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api::node_stats::{DiskStats, ReplicationStats, ServerStats, SlotStats};
 use api::status::BackupSummary;
-use cluster::backup::Success;
+use cluster::backup::{Details, Success};
 use cluster::command::{Kind, Member, MemberState, Trigger};
 use cluster::report::{ArchiveReport, LeaderReport, Report, StandbyProgress};
 use cluster::state::{HistoryEvent, Phase};
@@ -54,8 +54,14 @@ fn state() -> ClusterState {
     };
     let missed = Trigger::Missed { by: BTreeSet::from([id("n2").node, id("n3").node]), silent_ms: 520 };
     state.history = leader_change(missed).into_iter().enumerate().map(event).collect();
-    let success =
-        Success { run: 1, runner: id("n2").node, label: "F".into(), at_ms: 1_000, duration_ms: 2_500 };
+    let success = Success {
+        run: 1,
+        runner: id("n2").node,
+        label: "F".into(),
+        at_ms: 1_000,
+        duration_ms: 2_500,
+        details: Some(Details { restore_ms: Some(1_500), ..Details::default() }),
+    };
     state.settings.backup.repository = "/backups".into();
     state.backups.backup.last_success = Some(success.clone());
     state.backups.verify.last_success = Some(success);

@@ -36,6 +36,12 @@ pub async fn start(job: Job, request: Call<BackupRun>, no_wait: bool, globals: &
         output::print(&serde_json::to_string(&run)?);
     }
     globals.print_text(&result(job, &run)?);
+    for warning in &run.warnings {
+        globals.print_text(&format!("Warning: {warning}"));
+    }
+    if let Some(damage) = &run.damage {
+        bail!("TAN1026: {damage}; {}", api::assess::damage_advice(job));
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -115,7 +121,12 @@ fn result(job: Job, run: &BackupRun) -> Result<String> {
         }
         (RunState::Succeeded, Job::Backup) => format!("Backup {label} completed on {runner} in {took}."),
         (RunState::Succeeded, Job::Verify) => {
-            format!("Restore test passed on {runner} in {took}, using backup {label}.")
+            let restore = run.restore_ms.map(|ms| format!(" The restore itself took {}.", output::span(ms)));
+            let verb = if run.damage.is_some() { "ended" } else { "passed" };
+            format!(
+                "Restore test {verb} on {runner} in {took}, using backup {label}.{}",
+                restore.unwrap_or_default()
+            )
         }
         (RunState::Failed, _) => {
             bail!(

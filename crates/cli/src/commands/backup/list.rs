@@ -16,10 +16,13 @@ pub fn contents(list: &BackupList) -> String {
     let mut lines = vec![format!("{heading}, timeline {}\n\n{}\n", list.timeline, output::table(&rows))];
     lines.extend(list.windows.iter().map(window));
     lines.extend(list.gaps.iter().map(|gap| {
-        format!("Gap: {} is missing from the archive (LSN {} to {})", gap.file, gap.from_lsn, gap.to_lsn)
+        format!("Gap: {} is missing or damaged (LSN {} to {})", gap.file, gap.from_lsn, gap.to_lsn)
     }));
     if list.backups.iter().any(|backup| backup.status == "abandoned") {
         lines.push("An abandoned backup contains WAL that a failover discarded. Only 'tanist restore --timeline' uses it.".into());
+    }
+    if list.backups.iter().any(|backup| backup.status == "checksum-errors") {
+        lines.push("A backup with checksum errors has pages that were damaged in the database. Only 'tanist restore --backup' uses it.".into());
     }
     lines.extend(list.broken_chain.iter().map(|why| format!("The newest data cannot be restored: {why}.")));
     lines.join("\n")
@@ -41,12 +44,19 @@ pub fn schedule(list: &BackupList) -> String {
 fn row(backup: &BackupEntry) -> Vec<String> {
     vec![
         backup.label.clone(),
-        if backup.full { "full" } else { "differential" }.to_string(),
+        if backup.full {
+            "full"
+        } else if backup.incremental {
+            "incremental"
+        } else {
+            "differential"
+        }
+        .to_string(),
         time(backup.stopped_ms),
         backup.timeline.to_string(),
         output::bytes(backup.database_bytes),
         output::bytes(backup.repository_bytes),
-        backup.status.clone(),
+        format!("{}{}", backup.status, if backup.held { ", held" } else { "" }),
     ]
 }
 
@@ -60,7 +70,9 @@ fn window(window: &RestoreWindow) -> String {
         Some(_) => {
             format!("Restorable from {positions}, but not by time: this WAL has no commit after {from}")
         }
-        None => format!("Restorable from {from} ({positions}); the time of the last commit is unknown"),
+        None => format!(
+            "Restorable from {positions}, beginning at {from}; the time of the last commit is unknown"
+        ),
     }
 }
 

@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow};
 use api::backups::BackupList;
-use backup::Pgbackrest;
+use backup::{Pgbackrest, Scope};
 use cluster::backup::Repository;
+use host_config::RestoreSection;
 use os::RunAs;
 use postgres::Programs;
 use tokio::signal::unix::{SignalKind, signal};
@@ -15,7 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::output;
 
 /// The temporary configuration contains the credentials, so it is also removed after a signal.
-pub async fn read(address: &Repository, credentials_file: &str, stanza: Option<&str>) -> Result<BackupList> {
+pub async fn read(section: &RestoreSection) -> Result<BackupList> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut hangup = signal(SignalKind::hangup())?;
     let run_as = RunAs::for_server()?;
@@ -26,7 +27,7 @@ pub async fn read(address: &Repository, credentials_file: &str, stanza: Option<&
     })?;
     let pgbackrest = Pgbackrest::new(dir.join("pgbackrest"), "", run_as);
     let found = tokio::select! {
-        found = read_with(pgbackrest, address, credentials_file, stanza) => Some(found),
+        found = read_with(pgbackrest, section) => Some(found),
         _ = interrupt.recv() => None,
         _ = terminate.recv() => None,
         _ = hangup.recv() => None,
@@ -44,21 +45,17 @@ fn create_dir(parent: &Path) -> std::io::Result<PathBuf> {
     Ok(dir)
 }
 
-async fn read_with(
-    mut pgbackrest: Pgbackrest,
-    address: &Repository,
-    credentials_file: &str,
-    stanza: Option<&str>,
-) -> Result<BackupList> {
+async fn read_with(mut pgbackrest: Pgbackrest, section: &RestoreSection) -> Result<BackupList> {
+    let address = section.repository.parse::<Repository>().map_err(|bad| anyhow!("{}: {bad}", bad.code()))?;
     // Reading needs no data directory.
-    pgbackrest.configure(address, credentials_file, &pgbackrest.dir, 1)?;
-    pgbackrest.choose_stanza(stanza).await?;
-    let mut catalog = pgbackrest.catalog().await?;
+    pgbackrest.configure(&section.access(1), &pgbackrest.dir)?;
+    pgbackrest.choose_stanza(section.stanza.as_deref()).await?;
+    let mut catalog = pgbackrest.catalog(Scope::Settled).await?;
     let lineage = catalog.lineage(None);
     // Without `pg_waldump`, only the time of the last commit is unknown.
     let bin = pgbackrest.newest_major().await?.and_then(host_config::find_postgres_preferring);
     if let Some(programs) = bin.and_then(|bin| Programs::find(&bin).ok()) {
         pgbackrest.find_commits(&mut catalog, &lineage, &programs).await?;
     }
-    Ok(BackupList::new(address, &pgbackrest.stanza, &catalog.coverage(&lineage)))
+    Ok(BackupList::new(&address, &pgbackrest.stanza, &catalog.coverage(&lineage)))
 }

@@ -59,7 +59,7 @@ pub const EXAMPLES: &[(&str, &str)] = &[
         "List the backups of a cluster that is gone",
         "tanist backup list --repository s3://backups/shop --credentials-file s3.env",
     ),
-    ("Prove that the newest backup can be restored", "tanist backup verify"),
+    ("Verify the repository and test a restore", "tanist backup verify"),
     (
         "Preview a restore of all archived WAL",
         "tanist restore --repository /mnt/backups --to latest --dry-run",

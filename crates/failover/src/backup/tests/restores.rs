@@ -8,7 +8,7 @@ use cluster::lineage::Branch;
 use cluster::{Lineage, Lsn, Timeline};
 
 use crate::backup::{
-    Backup, BackupStatus, BackupStep, Catalog, Commit, PlanError, Target, Timestamp, backup_step,
+    Backup, BackupStatus, BackupStep, Catalog, Commit, Coverage, PlanError, Target, Timestamp, backup_step,
 };
 
 const SEGMENT: u64 = 16 << 20;
@@ -34,6 +34,13 @@ fn backup(timeline: u32, segment: u64) -> Backup {
         run: Some(segment),
         ..Backup::default()
     }
+}
+
+fn oldest_kept(coverage: &Coverage, keep_full: u32) -> String {
+    coverage
+        .expiry(&BackupSettings { keep_full, ..BackupSettings::default() }, None, 0)
+        .wal_before
+        .unwrap_or_default()
 }
 
 fn forked(timeline: u32, end: Lsn) -> Lineage {
@@ -73,7 +80,7 @@ fn targets_are_told_apart() {
     assert_eq!("before migration 7".parse(), Ok(Target::Name("before migration 7".into())));
     assert!(matches!("2024-02-29 12:00".parse::<Target>(), Err(PlanError::NoTimeZone(_))));
     for bad in
-        ["", "2024-02-29", "2100-02-29 12:00Z", "2024-02-29 12:00 CET", "12:00", "0/G", "1 hour ago", "a'b"]
+        ["", "2024-02-29", "2100-02-29 12:00Z", "2024-02-29 12:00 XYZ", "12:00", "0/G", "1 hour ago", "a'b"]
     {
         assert_eq!(bad.parse::<Target>(), Err(PlanError::BadTarget(bad.into())));
     }
@@ -145,13 +152,13 @@ fn an_abandoned_backup_is_not_kept_recorded_or_built_upon() {
     let (run, now_ms) = (|id| Run { id, ..Run::default() }, minute(10).as_ms());
     let coverage = catalog.coverage(&catalog.lineage(None));
     assert_eq!(coverage.backups[1], (backup(2, 5), BackupStatus::Abandoned));
-    assert_eq!([1, 2, 3].map(|keep| coverage.retention_full(keep)), [Some(1), Some(3), None]);
+    assert_eq!([1, 2, 3].map(|keep| oldest_kept(&coverage, keep)), ["b7", "b1", ""]);
     assert_eq!(backup_step(&coverage, &run(7), &settings, now_ms), BackupStep::Record(&backup(4, 7)));
     assert_eq!(backup_step(&coverage, &run(8), &settings, now_ms), BackupStep::Differential);
     assert_eq!(backup_step(&coverage, &run(8), &settings, now_ms + 604_800_000), BackupStep::Full);
     catalog.backups.remove(0);
     let coverage = catalog.coverage(&catalog.lineage(None));
-    assert_eq!(coverage.retention_full(1), Some(2));
+    assert_eq!(oldest_kept(&coverage, 1), "b1");
     assert_eq!(backup_step(&coverage, &run(5), &settings, now_ms), BackupStep::Full);
 }
 
@@ -160,7 +167,7 @@ fn retention_counts_by_label_and_plans_follow_the_wal_whatever_the_clocks_say() 
     let mut catalog = catalog(&[]);
     catalog.backups[2].label = "b8".into();
     let coverage = catalog.coverage(&catalog.lineage(None));
-    assert_eq!(coverage.retention_full(1), Some(2));
+    assert_eq!(oldest_kept(&coverage, 1), "b7");
     assert_eq!(backup_step(&coverage, &Run::default(), &BackupSettings::default(), 0), BackupStep::Full);
     catalog.backups[1].stopped_ms = minute(30).as_ms();
     assert_eq!(planned(&catalog, None, &Target::Latest), "b7@4");
@@ -176,16 +183,6 @@ fn latest_does_not_target_a_timeline_that_begins_after_the_archive() {
     assert_eq!(planned(&catalog, Some(6), &Target::Time(minute(8))), "b1@6");
     catalog.add_segment(Timeline(6), 10);
     assert_eq!(planned(&catalog, Some(6), &Target::Latest), "b1@6");
-}
-
-#[test]
-fn a_coverage_is_outdated_by_any_change_of_the_backups() {
-    let mut catalog = catalog(&[]);
-    let coverage = catalog.coverage(&catalog.lineage(None));
-    assert!(coverage.lists_exactly(&catalog.backups));
-    catalog.backups.push(backup(2, 6));
-    assert!(!coverage.lists_exactly(&catalog.backups));
-    assert!(!coverage.lists_exactly(&catalog.backups[1..]));
 }
 
 #[test]
@@ -225,5 +222,33 @@ fn a_plan_exists_exactly_if_replay_reaches_the_target() {
         }
         let is_intact = catalog.backups.iter().any(|backup| reaches(backup, newest));
         assert_eq!(catalog.coverage(&lineage).broken_chain().is_none(), is_intact);
+    }
+}
+
+#[test]
+fn a_time_from_the_server_log_is_a_target() {
+    let parse = |zone| format!("2024-07-01 12:00:00.123 {zone}").parse::<Target>();
+    assert_eq!(["CEST", "EDT", "ACST"].map(parse), ["+02", "-04", "+09:30"].map(parse));
+    assert!(parse("CST").unwrap_err().to_string().contains("+08 (China)"));
+}
+
+#[test]
+fn an_upload_in_progress_is_no_gap_but_archived_wal_must_be_there() {
+    let gaps = |missing: &[u64], archived| {
+        let mut catalog = Catalog { archived: Some(lsn(archived, 0)), ..catalog(missing) };
+        let lineage = catalog.lineage(None);
+        catalog.ignore_pending(&lineage, lsn(archived, 0));
+        catalog.coverage(&lineage).gaps.len()
+    };
+    assert_eq!([gaps(&[8], 7), gaps(&[8], 8), gaps(&[8], 9), gaps(&[9], 10)], [0, 0, 1, 1]);
+}
+
+#[test]
+fn only_a_descendant_of_the_newest_wal_continues_a_stanza() {
+    let catalog = catalog(&[]);
+    assert!(catalog.is_continued_by(&catalog.lineage(None), lsn(10, 0)));
+    assert!(!catalog.is_continued_by(&catalog.lineage(None), lsn(8, 0)));
+    for timeline in [4, 6] {
+        assert!(!catalog.is_continued_by(&forked(timeline, lsn(3, 0)), lsn(99, 0)));
     }
 }

@@ -99,7 +99,8 @@ impl World {
     fn result(&self, job: Job, succeeds: bool) -> Option<(NodeId, Change)> {
         let (run, claim) = self.agents().find_map(|agent| agent.assigned(job))?;
         let (run, attempt, runner) = (run.id, run.attempt, claim.runner.clone());
-        let success = Success { run, runner, label: "label".into(), at_ms: self.now_ms, duration_ms: 1 };
+        let success =
+            Success { run, runner, label: "label".into(), at_ms: self.now_ms, duration_ms: 1, details: None };
         let change = if succeeds {
             BackupChange::Finish { job, attempt, success }
         } else {
@@ -148,7 +149,7 @@ fn the_stanza_outlives_the_store_and_the_summary_follows_the_repository() {
     assert!(id > 1000, "the lost store may have used further IDs");
     world.set_repository("/other").unwrap();
     assert_eq!((world.outcome(id), &world.state.backups.backup.last_success), (Outcome::Canceled, &None));
-    assert_eq!(world.state.backup_stanza(), "my-shop-00000abc");
+    assert_eq!(world.state.backup_stanza(&world.state.settings.backup), "my-shop-00000abc");
 }
 
 #[test]

@@ -77,7 +77,7 @@ async fn stage(config: &HostConfig, section: &RestoreSection) -> Result<Staged, 
     let logged = Mutex::new(None::<Instant>);
     let report = |progress: Progress| {
         let mut logged = logged.lock();
-        if progress.what == "warning" {
+        if progress.what == backup::WARNING {
             tracing::warn!("restoring the database: {}", progress.detail);
         } else if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             *logged = Some(Instant::now());
@@ -90,13 +90,15 @@ async fn stage(config: &HostConfig, section: &RestoreSection) -> Result<Staged, 
     etcd::must_have_room(config.store.as_ref(), &config.cluster)?;
     let found = open(config)?;
     let mut work = match found {
-        Some(work) if work.record.can_continue(section, false) && work.record.pg_bin == pg_bin => work,
+        Some(work) if work.record.can_continue(section, false) && work.record.pg_bin == pg_bin => {
+            work.resume(section.clone(), &report).await?
+        }
         other => {
             if let Some(work) = other {
                 work.discard().await?;
             }
             let source = Source::examine(section, &config.data_dir, Some(pg_bin)).await?;
-            Workspace::recover(&config.data_dir, source, false, &report).await?
+            Workspace::recover(&config.data_dir, source, false, None, &report).await?
         }
     };
     work.finish(&report).await?;

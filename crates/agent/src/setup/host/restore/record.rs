@@ -69,6 +69,9 @@ pub(crate) struct Record {
     pub stage: Stage,
     pub source: RestoreSection,
     pub pause: bool,
+    /// Whether the files of stage `Started` are worth keeping. They are not once their removal has begun.
+    #[serde(default)]
+    pub is_resumable: bool,
     pub pg_bin: PathBuf,
     /// Whether the restore created the member's directory.
     pub created_directory: bool,
@@ -110,7 +113,15 @@ impl Record {
 
     /// Whether this is the same restore, at a stage from which it can go on.
     pub fn can_continue(&self, source: &RestoreSection, pause: bool) -> bool {
-        let is_usable = if pause { self.stage == Stage::Recovered } else { self.stage != Stage::Started };
-        is_usable && self.source == *source && self.pause == pause
+        let is_usable = match self.stage {
+            Stage::Started => self.is_resumable,
+            Stage::Recovered => true,
+            Stage::Reset | Stage::Installing => !pause,
+        };
+        let disable_jobs =
+            if self.stage == Stage::Started { self.source.disable_jobs } else { source.disable_jobs };
+        is_usable
+            && self.source.is_same_restore(&RestoreSection { disable_jobs, ..source.clone() })
+            && self.pause == pause
     }
 }

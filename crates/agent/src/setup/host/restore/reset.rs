@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use backup::Recovery;
 use cluster::Settings;
 use os::{RunAs, durable};
 use postgres::config::copied::CopiedSettings;
@@ -17,6 +18,10 @@ use postgres::{Result, Secrets};
 
 /// The commit competes with the first checkpoint after recovery.
 const RESET_LIMIT: Duration = Duration::from_secs(600);
+
+/// The parameters that keep schedulers idle, while their jobs can still be edited.
+const NO_JOBS: [(&str, &str); 2] =
+    [("pg_partman_bgw.dbname", ""), ("timescaledb.max_background_workers", "0")];
 
 const NOTICES: &str = "SELECT format('These subscriptions are disabled: %s. They name the replication slots of the \
     source, so set slot_name = NONE before you drop one.', string_agg(subname, ', ')) \
@@ -42,12 +47,38 @@ pub(super) async fn catalogs(sql: &SqlConnection, secrets: &Secrets) -> Result<V
     // Unlike ALTER SUBSCRIPTION, this reaches every database, even one that refuses connections.
     all.push("UPDATE pg_subscription SET subenabled = false".into());
     all.push(NOTICES.into());
-    let rows = sql.rows_within("reset the restored roles", &all.join(";\n"), RESET_LIMIT).await?;
+    column(sql, "reset the restored roles", &all.join(";\n")).await
+}
+
+async fn column(sql: &SqlConnection, what: &'static str, query: &str) -> Result<Vec<String>> {
+    let rows = sql.rows_within(what, query, RESET_LIMIT).await?;
     Ok(rows.iter().filter_map(|row| row.get(0)).map(String::from).collect())
 }
 
+/// Deactivates the jobs of pg_cron, and returns notices. No parameter stops them in all of its versions.
+pub(super) async fn deactivate_cron_jobs(
+    server: &Recovery,
+    sql: &SqlConnection,
+) -> backup::Result<Vec<String>> {
+    const DATABASES: &str = "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2";
+    const INSTALLED: &str = "SELECT 1 FROM pg_extension WHERE extname = 'pg_cron'";
+    // The table's trigger needs the library, which this server may have started without.
+    const DEACTIVATE: &str = "SET session_replication_role = replica; \
+        WITH jobs AS (UPDATE cron.job SET active = false WHERE active RETURNING jobid) \
+        SELECT format('These pg_cron jobs in database %I are now inactive: %s. Check their nodename and nodeport \
+        before you activate them.', current_database(), string_agg(jobid::text, ', ')) FROM jobs HAVING count(*) > 0";
+    let mut notices = Vec::new();
+    for database in column(sql, "list the databases", DATABASES).await? {
+        let sql = server.connect(&database).await?;
+        if !column(&sql, "list the extensions", INSTALLED).await?.is_empty() {
+            notices.extend(column(&sql, "deactivate the jobs of pg_cron", DEACTIVATE).await?);
+        }
+    }
+    Ok(notices)
+}
+
 /// Runs on the stopped server, and returns notices. May be repeated. The agent rewrites its own files.
-pub(super) fn files(pgdata: &Path, owner: RunAs) -> Result<Vec<String>> {
+pub(super) fn files(pgdata: &Path, owner: RunAs, disable_jobs: bool) -> Result<Vec<String>> {
     let mut notices = Vec::new();
     for file in ["postgresql.conf", "postgresql.auto.conf"] {
         let mut kept = String::new();
@@ -58,6 +89,9 @@ pub(super) fn files(pgdata: &Path, owner: RunAs) -> Result<Vec<String>> {
                 .next()
                 .unwrap_or_default()
                 .to_ascii_lowercase();
+            if disable_jobs && NO_JOBS.iter().any(|(own, _)| *own == name) {
+                continue;
+            }
             // Include directives count as owned. Their files may be missing here, or may turn archiving on.
             if !parameters::is_owned(&name) && !parameters::is_member_only(&name) {
                 kept.extend([line, "\n"]);
@@ -79,19 +113,43 @@ pub(super) fn files(pgdata: &Path, owner: RunAs) -> Result<Vec<String>> {
                 .into(),
         );
     }
-    if let Some(libraries) =
-        settings(pgdata)?.parameters.get("shared_preload_libraries").filter(|all| !all.is_empty())
-    {
-        notices.push(format!(
-            "Every data member needs these libraries, and any jobs that they schedule will run: {libraries}."
-        ));
-    }
+    notices.extend(describe(&settings(pgdata, false)?, disable_jobs));
     Ok(notices)
 }
 
+/// Settings are not in the WAL, so changes between the backup and the target are lost.
+fn describe(settings: &Settings, disable_jobs: bool) -> Vec<String> {
+    let rules = ["the rules of pg_hba.conf and pg_ident.conf"];
+    let names: Vec<&str> = settings.parameters.keys().map(String::as_str).chain(rules).collect();
+    let mut notices = vec![format!(
+        "These settings are as of the backup, not the target: {}. All others, such as durability and the proxy \
+         settings, have their defaults.",
+        names.join(", ")
+    )];
+    if let Some(libraries) = settings.parameters.get("shared_preload_libraries").filter(|all| !all.is_empty())
+    {
+        let jobs = if disable_jobs {
+            ""
+        } else {
+            " Any jobs that they schedule will run; --disable-jobs prevents that."
+        };
+        notices.push(format!("Every data member needs these libraries: {libraries}.{jobs}"));
+    }
+    if disable_jobs {
+        let names = NO_JOBS.map(|(name, _)| name).join(", ");
+        notices.push(format!(
+            "The jobs of pg_partman and TimescaleDB are disabled. To enable them, change these settings and restart: {names}."
+        ));
+    }
+    notices
+}
+
 /// The source's parameters and rules at the time of the backup. Backups are off.
-pub(super) fn settings(pgdata: &Path) -> Result<Settings> {
-    let CopiedSettings { parameters, hba, ident, .. } = CopiedSettings::read(pgdata)?.unwrap_or_default();
+pub(super) fn settings(pgdata: &Path, disable_jobs: bool) -> Result<Settings> {
+    let CopiedSettings { mut parameters, hba, ident, .. } = CopiedSettings::read(pgdata)?.unwrap_or_default();
+    if disable_jobs {
+        parameters.extend(NO_JOBS.map(|(name, value)| (name.into(), value.into())));
+    }
     Ok(Settings { parameters, hba, ident, ..Settings::default() })
 }
 
@@ -107,7 +165,7 @@ mod tests {
         for path in &paths {
             std::fs::write(path, text).unwrap();
         }
-        let notices = files(dir.path(), RunAs::current()).unwrap().concat();
+        let notices = files(dir.path(), RunAs::current(), false).unwrap().concat();
         assert!(notices.contains("archive_command") && !notices.contains("hush"), "{notices}");
         assert_eq!(paths.map(|path| std::fs::read_to_string(path).unwrap()), ["work_mem = '8MB'\n"; 2]);
     }

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use backup::{Pgbackrest, Tablespace};
+use backup::{Pgbackrest, Scope, Tablespace};
 use cluster::Timeline;
 use cluster::backup::{BackupSettings, Repository};
 use failover::backup::{PlanError, RestorePlan, Target, Timestamp};
@@ -12,13 +12,14 @@ use host_config::RestoreSection;
 use os::RunAs;
 use postgres::{NodeDir, Programs};
 
-use super::record::Summary;
+use super::record::{Record, Summary};
+use crate::base::clock;
 use crate::base::random::random_number;
 use crate::setup::host::HostError;
 
 /// The subdirectory of the member's directory for tablespaces that were given no location.
 pub(super) const TABLESPACES: &str = "tablespaces";
-const PROCESSES_MAX: usize = 8;
+const PROCESSES_MAX: u32 = 8;
 
 /// A restore that has passed every check.
 pub(crate) struct Source {
@@ -31,10 +32,27 @@ pub(crate) struct Source {
 }
 
 impl Source {
+    /// Plans a restore into empty directories.
     pub async fn examine(
         section: &RestoreSection,
         data_dir: &Path,
         pg_bin: Option<&Path>,
+    ) -> Result<Self, HostError> {
+        Self::plan(section, data_dir, pg_bin, true).await
+    }
+
+    /// Plans the restore of `record` again, from the same backup, because some of its files have been copied.
+    pub async fn resume(record: &Record, data_dir: &Path) -> Result<Self, HostError> {
+        let section = RestoreSection { backup: Some(record.summary.backup.clone()), ..record.source.clone() };
+        Self::plan(&section, data_dir, Some(&record.pg_bin), false).await
+    }
+
+    /// Checks the directories only if the restore `is_new`.
+    pub async fn plan(
+        section: &RestoreSection,
+        data_dir: &Path,
+        pg_bin: Option<&Path>,
+        is_new: bool,
     ) -> Result<Self, HostError> {
         let (target, staging) = (parse(section)?.1, node_dir(data_dir)?.pgdata_new());
         let scratch = Scratch::create()?;
@@ -54,14 +72,26 @@ impl Source {
                 pg_bin.display()
             )));
         }
-        let mut catalog = tool.catalog_of(Some(major)).await?;
+        let mut catalog = tool.catalog_of(Some(major), Scope::Settled).await?;
         let lineage = catalog.lineage(section.timeline.map(Timeline));
         if matches!(target, Target::Time(_)) {
             tool.find_commits(&mut catalog, &lineage, &programs).await?;
         }
         let plan = catalog.plan(&lineage, &target, section.backup.as_deref())?;
+        if target == Target::Latest
+            && let Some(name) = tool.damaged_end(&catalog, &lineage, &plan).await?
+        {
+            return Err(PlanError::MissingWal(name).into());
+        }
+        // The end of the window is unknown if this host cannot unpack the WAL, but it is not in the future.
+        let now = Timestamp::from_ms(clock::unix_ms());
+        if plan.window.to.is_none() && matches!(target, Target::Time(time) if time > now) {
+            return Err(PlanError::TooLate(now.to_string()).into());
+        }
         let tablespaces = relocate(tool.tablespaces(&plan.backup.label).await?, section, data_dir)?;
-        tool.check_restore(&plan, &staging, &tablespaces, &programs).await?;
+        if is_new {
+            tool.check_restore(&plan, &staging, &tablespaces, &programs).await?;
+        }
         Ok(Self { section: section.clone(), stanza: tool.stanza, plan, tablespaces, pg_bin, programs })
     }
 
@@ -95,7 +125,19 @@ pub(crate) fn parse(section: &RestoreSection) -> Result<(Repository, Target), Ho
     let repository = section.repository.parse::<Repository>();
     let repository = repository.map_err(|why| HostError::Restore(format!("{}: {why}", why.code())))?;
     section.check(&BackupSettings::default()).map_err(|why| invalid(&why))?;
-    Ok((repository, section.to.parse::<Target>()?))
+    Ok((repository, with_offset(&section.to)?.parse::<Target>()?))
+}
+
+/// Replaces the name of a time zone, such as `Europe/Berlin`, with its offset at that time.
+fn with_offset(target: &str) -> Result<String, PlanError> {
+    let zoned =
+        target.trim().rsplit_once(' ').filter(|(_, zone)| zone.contains('/')).and_then(|(time, zone)| {
+            Some(jiff::tz::TimeZone::get(zone).ok()?.to_ambiguous_timestamp(time.parse().ok()?))
+        });
+    let Some(zoned) = zoned else { return Ok(target.into()) };
+    let ambiguous =
+        |_| PlanError::AmbiguousTimeZone(target.into(), "an offset, because the clocks changed at that time");
+    Ok(zoned.unambiguous().map_err(ambiguous)?.to_string())
 }
 
 /// Writes a configuration into `dir`.
@@ -105,12 +147,12 @@ pub(super) fn pgbackrest(
     stanza: &str,
     pgdata: &Path,
 ) -> Result<Pgbackrest, HostError> {
-    // Half of the processors are left to a member that may run on this host.
-    let processes =
-        std::thread::available_parallelism().map_or(1, |all| all.get() / 2).clamp(1, PROCESSES_MAX);
+    // Half of the processors are left to a member that may run on this host, unless the processes mostly wait.
+    let half =
+        std::thread::available_parallelism().map_or(1, |all| u32::try_from(all.get() / 2).unwrap_or(1));
+    let is_remote = matches!(parse(section)?.0, Repository::Bucket(_));
     let tool = Pgbackrest::new(dir, stanza, RunAs::for_server()?);
-    let credentials = section.credentials_file.as_deref().unwrap_or_default();
-    tool.configure(&parse(section)?.0, credentials, pgdata, u32::try_from(processes).unwrap_or(1))?;
+    tool.configure(&section.access(if is_remote { PROCESSES_MAX } else { half.min(PROCESSES_MAX) }), pgdata)?;
     Ok(tool)
 }
 
@@ -170,6 +212,12 @@ impl Drop for Scratch {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_zone_name_is_accepted_unless_the_time_occurred_twice() {
+        assert_eq!(with_offset("2026-07-01 14:30:00.5 Europe/Berlin").unwrap(), "2026-07-01T12:30:00.5Z");
+        assert!(with_offset("2026-10-25 02:30 Europe/Berlin").is_err());
+    }
 
     #[test]
     fn a_tablespace_never_defaults_to_the_location_of_its_source() {

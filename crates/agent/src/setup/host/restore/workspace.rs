@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use backup::{Purpose, Recovery, Report};
 use cluster::Settings;
+use host_config::RestoreSection;
 use os::{RunAs, durable};
 use postgres::blocking::off_loop;
 use postgres::command::watched::progress;
@@ -45,34 +46,64 @@ impl Workspace {
         Self::new(data_dir, record, &programs, lock).map(Some)
     }
 
-    /// Restores the files and replays WAL to the target. A failure removes what was written.
+    /// Restores the files and replays WAL to the target.
     pub async fn recover(
         data_dir: &Path,
         source: Source,
         pause: bool,
+        host: Option<NewHost>,
         report: Report<'_>,
     ) -> Result<Self, HostError> {
         let record = Record {
             source: source.section.clone(),
             pause,
+            is_resumable: true,
+            host,
             pg_bin: source.pg_bin.clone(),
             created_directory: !data_dir.exists(),
             summary: source.summary(),
             ..Record::default()
         };
         let mut work = Self::create(data_dir, record, &source.programs)?;
-        let Err(why) = work.replay(&source, report).await else { return Ok(work) };
+        let result = work.replay(Some(source), report).await;
+        work.conclude(result).await
+    }
+
+    /// Continues a restore that has not reached its target. `section` may name other credentials than before.
+    pub async fn resume(mut self, section: RestoreSection, report: Report<'_>) -> Result<Self, HostError> {
+        if self.record.stage != Stage::Started {
+            return Ok(self);
+        }
+        self.record.source = section;
+        let source = if self.server.suspend().await? {
+            None
+        } else {
+            Some(Source::resume(&self.record, self.home.dir()).await?)
+        };
+        let result = self.replay(source, report).await;
+        self.conclude(result).await
+    }
+
+    /// After a failure, removes what was written unless the restore can continue.
+    async fn conclude(mut self, result: Result<(), HostError>) -> Result<Self, HostError> {
+        let Err(why) = result else { return Ok(self) };
         let why = match why {
-            HostError::Backup(backup::Error::TargetNotReached) if work.record.summary.is_restore_point => {
+            HostError::Backup(why) if why.is_temporary() => {
+                self.server.suspend().await?;
+                return Err(HostError::Restore(format!(
+                    "{why}. The restored files were kept: repeat the command to continue, or remove them with --cancel"
+                )));
+            }
+            HostError::Backup(backup::Error::TargetNotReached) if self.record.summary.is_restore_point => {
                 HostError::Restore(format!(
                     "TAN1022: restore point '{}' was not found in the WAL archived after backup {}. Check its \
                      name; if it is recent, run 'SELECT pg_switch_wal()' on the source and try again",
-                    source.plan.target, source.plan.backup.label
+                    self.record.summary.target, self.record.summary.backup
                 ))
             }
             other => other,
         };
-        match work.discard().await {
+        match self.discard().await {
             Ok(()) => Err(why),
             Err(second) => {
                 Err(HostError::Restore(format!("{why}. Its files could not be removed: {second}")))
@@ -101,7 +132,13 @@ impl Workspace {
             durable::make_dir(&self.path("secrets"), 0o700, self.owner)?;
             secrets.store(&self.path("secrets"), self.owner)?;
             let connection = self.server.connect(sql::DATABASE).await?;
-            self.record.summary.notices = reset::catalogs(&connection, &secrets).await?;
+            self.record.summary.notices.extend(reset::catalogs(&connection, &secrets).await?);
+            if self.record.source.disable_jobs {
+                self.record
+                    .summary
+                    .notices
+                    .extend(reset::deactivate_cron_jobs(&self.server, &connection).await?);
+            }
             self.advance(Stage::Reset)?;
         }
         if self.record.stage == Stage::Reset {
@@ -110,9 +147,13 @@ impl Workspace {
                 self.attach(report).await?;
             }
             self.server.stop().await?;
-            self.record.summary.notices.extend(reset::files(&staging, self.owner)?);
-            let settings =
-                serde_json::to_vec(&reset::settings(&staging)?).expect("settings have only plain values");
+            self.record.summary.notices.extend(reset::files(
+                &staging,
+                self.owner,
+                self.record.source.disable_jobs,
+            )?);
+            let settings = serde_json::to_vec(&reset::settings(&staging, self.record.source.disable_jobs)?)
+                .expect("settings have only plain values");
             durable::replace(&self.path("settings.json"), &settings, self.owner)?;
         }
         Ok(())
@@ -179,9 +220,10 @@ impl Workspace {
         }
         self.server.discard().await?;
         // Half a copy must not be resumed. Removing the server's log has made room for this write.
-        if self.record.stage != Stage::Started {
-            self.advance(Stage::Started)?;
-        }
+        self.record.is_resumable = false;
+        let was_started = self.record.stage == Stage::Started;
+        // A full disk must not prevent the removal. A resumed copy would compare every file with the backup.
+        self.advance(Stage::Started).or_else(|why| if was_started { Ok(()) } else { Err(why) })?;
         let (volumes, owner) = (Volumes::of(&self.home, self.owner)?, self.owner);
         let (tablespaces, own) = (self.record.summary.tablespaces.clone(), data_dir.join(TABLESPACES));
         off_loop(move || {
@@ -219,20 +261,30 @@ impl Workspace {
         Ok(Self { record, home, owner, server, _lock: lock })
     }
 
-    async fn replay(&mut self, source: &Source, report: Report<'_>) -> Result<(), HostError> {
+    /// Without a `source`, the files are in place and recovery continues.
+    async fn replay(&mut self, source: Option<Source>, report: Report<'_>) -> Result<(), HostError> {
         let (staging, own) = (self.staging(), self.home.dir().join(TABLESPACES));
-        if source.tablespaces.iter().any(|space| space.destination.starts_with(&own)) {
-            durable::make_dir(&own, 0o700, self.owner)?;
+        let tool = source::pgbackrest(
+            &self.record.source,
+            self.path("pgbackrest"),
+            &self.record.summary.stanza,
+            &staging,
+        )?;
+        if let Some(Source { plan, tablespaces, .. }) = source {
+            if tablespaces.iter().any(|space| space.destination.starts_with(&own)) {
+                durable::make_dir(&own, 0o700, self.owner)?;
+            }
+            report(progress("restore", None, &format!("reading backup {}", plan.backup.label)));
+            tool.restore(&plan, &staging, &tablespaces, report).await?;
+            self.record.summary.timeline = plan.timeline.0;
+            self.server
+                .prepare(&tool, &plan, if self.record.pause { Purpose::Pause } else { Purpose::Restore })
+                .await?;
         }
-        let tool = source::pgbackrest(&source.section, self.path("pgbackrest"), &source.stanza, &staging)?;
-        report(progress("restore", None, &format!("reading backup {}", source.plan.backup.label)));
-        tool.restore(&source.plan, &staging, &source.tablespaces, &source.programs, report).await?;
-        self.server
-            .prepare(&tool, &source.plan, if self.record.pause { Purpose::Pause } else { Purpose::Restore })
-            .await?;
         let reached = self.server.reach_target(report).await?;
         self.record.summary.lsn = Some(reached.lsn.to_string());
         self.record.summary.last_commit = reached.last_commit;
+        self.record.summary.notices = reached.notices;
         Ok(self.advance(Stage::Recovered)?)
     }
 

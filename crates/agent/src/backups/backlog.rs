@@ -1,0 +1,125 @@
+//! WAL that waits to be archived: the operator's limit for it, and what remains of it when a primary steps down.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::Report;
+use cluster::backup::BackupChange;
+use failover::backup::must_discard_wal;
+use futures_util::{StreamExt as _, stream};
+use postgres::blocking::off_loop;
+use tokio::time::{sleep, timeout};
+
+use super::server;
+use super::service::{BackupError, BackupResult, BackupService};
+use crate::base::clock::SUBMIT_LIMIT;
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+const UPLOADS_MAX: usize = 4;
+const FAILURES_MAX: usize = 16;
+const KEPT_WAL: &str = "TAN1080";
+
+/// Whether a member has unarchived WAL that no other member has.
+pub(crate) fn has_kept_wal(report: &Report) -> bool {
+    report.server.iter().flat_map(|server| &server.warnings).any(|warning| warning.starts_with(KEPT_WAL))
+}
+
+/// Applies `backup.max_pending_wal_mb`. pgBackRest's own limit has no effect while an upload hangs, and tells nobody.
+pub(super) async fn limit(service: Arc<BackupService>) {
+    loop {
+        service.next_round().await;
+        let snapshot = service.shared.snapshot();
+        let (state, archiving) =
+            (&snapshot.state, service.as_primary(&snapshot).and_then(|leading| leading.archiving.as_ref()));
+        let is_excessive = |bytes| must_discard_wal(&state.settings.backup, bytes);
+        if !archiving.is_some_and(|report| is_excessive(report.pending_bytes)) {
+            continue;
+        }
+        match service.local.archiver.discard_backlog(is_excessive).await {
+            Ok(Some((first, last))) => {
+                let why = format!(
+                    "WAL files {first} to {last} were discarded, because they exceeded backup.max_pending_wal_mb"
+                );
+                tracing::error!("TAN1075: {why}");
+                service.discarded.notify_waiters();
+                let Some(success) = &state.backups.backup.last_success else { continue };
+                let change =
+                    BackupChange::Chain { term: state.ctl.term, after_run: success.run, broken: Some(why) };
+                // The limit must keep working during an outage of the store. The periodic check finds the gap too.
+                let _ = timeout(SUBMIT_LIMIT, service.record(change)).await;
+            }
+            Ok(None) => {}
+            Err(why) => tracing::warn!(%why, "could not discard unarchived WAL"),
+        }
+    }
+}
+
+/// Ends a primary's uploads when another member archives the same files, or when the repository changes.
+pub(super) async fn stop_uploads(service: Arc<BackupService>) {
+    loop {
+        service
+            .wait_until_stored(|state| state.is_led_by(&service.me) && state.settings.backup.is_enabled())
+            .await;
+        let state = service.store.state();
+        service
+            .wait_until_stored(|now| {
+                !now.is_led_by(&service.me) || now.backups.since_ms != state.backups.since_ms
+            })
+            .await;
+        // The archiver's next attempt must find the new configuration.
+        let _ = service.configured().await;
+        let pgbackrest = server::pgbackrest(&service.local, &state, &state.settings.backup);
+        let _ = off_loop(move || {
+            pgbackrest.stop_uploads();
+            Ok(())
+        })
+        .await;
+    }
+}
+
+/// Archives the segments that this member kept when it stepped down, because its successor lacked them.
+pub(super) async fn archive_kept(service: Arc<BackupService>) {
+    let (dir, mut cause) = (service.local.archiver.backlog_dir(), String::new());
+    loop {
+        let files = segments_in(&dir);
+        let warning = (!files.is_empty()).then(|| format!(
+            "{} WAL segments that no other member has wait to be archived{cause}. Repair the backup repository, or remove {} \
+             to give them up", files.len(), dir.display()));
+        service.local.archiver.set_warning(KEPT_WAL, warning);
+        if files.is_empty() {
+            cause.clear();
+            service.next_round().await;
+        } else if let Err(why) = upload(&service, &files).await {
+            cause = format!(" ({why})");
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+fn segments_in(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter(|entry| entry.file_name().len() == 24).map(|entry| entry.path()).collect()
+}
+
+/// Turning backups off releases these segments, like those on the primary.
+async fn upload(service: &BackupService, files: &[PathBuf]) -> BackupResult<()> {
+    let pgbackrest = &match service.configured().await {
+        Err(BackupError::Off) => None,
+        other => Some(other?),
+    };
+    let uploads: Vec<_> = files
+        .iter()
+        .map(|file| async move {
+            if let Some(pgbackrest) = pgbackrest {
+                pgbackrest.push(file).await?;
+            }
+            os::durable::remove(file).map(drop).map_err(backup::Error::from)
+        })
+        .collect();
+    // A few rejected segments must not block the others, but an outage need not be tried with each one.
+    let failures = stream::iter(uploads)
+        .buffer_unordered(UPLOADS_MAX)
+        .filter_map(|result| std::future::ready(result.err()));
+    failures.take(FAILURES_MAX).collect::<Vec<_>>().await.pop().map_or(Ok(()), |why| Err(why.into()))
+}

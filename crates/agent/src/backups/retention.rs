@@ -1,0 +1,62 @@
+//! Expires backups and holds them, on the primary.
+
+use std::time::Duration;
+
+use backup::Scope;
+use cluster::ClusterState;
+use failover::backup::PlanError;
+use tokio::time::timeout;
+
+use super::service::{BackupError, BackupResult, BackupService};
+use crate::base::clock::{self, SUBMIT_LIMIT};
+
+/// The code of the primary's warning about a failed expiry.
+pub(super) const EXPIRY_FAILED: &str = "TAN1081";
+/// How long a hold waits for a backup or an expiry.
+const HOLD_WAIT: Duration = Duration::from_secs(40);
+
+/// The backup that the last successful test restored, while a later test is expected to replace it.
+fn proven(state: &ClusterState) -> Option<&str> {
+    let tests = &state.backups.verify;
+    let is_kept = state.settings.backup.verify_interval_s > 0 || tests.last_failure.is_some();
+    tests.last_success.as_ref().filter(|_| is_kept).map(|success| success.label.as_str())
+}
+
+/// Applies the retention if `run`, which began in `state`, is recorded as successful.
+pub(super) async fn expire(service: &BackupService, state: &ClusterState, run: u64) {
+    if service.store.state().backups.backup.last_success.as_ref().is_none_or(|success| success.run != run) {
+        return;
+    }
+    let result = tokio::select! {
+            biased;
+            () = service.wait_until_superseded(state) => Ok(()),
+            result = remove_expired(service, state) => result,
+    };
+    let warning = result.err().map(|why| {
+        tracing::warn!(%why, "could not remove expired backups; retrying after the next backup");
+        format!("expiry failed or had warnings ({why}). Fix that error, then run 'tanist backup now'")
+    });
+    service.local.archiver.set_warning(EXPIRY_FAILED, warning);
+}
+
+async fn remove_expired(service: &BackupService, state: &ClusterState) -> BackupResult<()> {
+    let _turn = service.changing.lock().await;
+    let pgbackrest = service.configured().await?;
+    let coverage = service.coverage(&pgbackrest, Scope::All).await?;
+    // pgBackRest's locks are local, so a deposed primary would remove its successor's backup in progress.
+    let now = timeout(SUBMIT_LIMIT, service.store.read()).await.ok().and_then(Result::ok);
+    let now = now
+        .filter(|now| now.ctl.term == state.ctl.term)
+        .ok_or(BackupError::Incomplete("the state store did not confirm this primary"))?;
+    let expiry = coverage.expiry(&now.settings.backup, proven(&now), clock::unix_ms());
+    Ok(pgbackrest.expire(&coverage, &expiry).await?)
+}
+
+pub(super) async fn set_hold(service: &BackupService, label: &str, is_held: bool) -> BackupResult<()> {
+    let _turn = timeout(HOLD_WAIT, service.changing.lock()).await.map_err(|_| BackupError::Busy)?;
+    let pgbackrest = service.configured().await?;
+    if !pgbackrest.has_backup(label).await? {
+        return Err(PlanError::NoSuchBackup(label.escape_debug().to_string()).into());
+    }
+    Ok(pgbackrest.set_hold(label, is_held).await?)
+}

@@ -1,0 +1,62 @@
+//! Stores the result of a verification beside the archived WAL.
+//!
+//! An annotation would not do: a backup that runs on another member overwrites `backup.info` when it ends.
+
+use failover::backup::Damage;
+use os::durable;
+
+use crate::error::{Error, Result};
+use crate::pgbackrest::Pgbackrest;
+
+const FILE: &str = "tanist-verified.json";
+
+impl Pgbackrest {
+    /// The result of the last verification.
+    ///
+    /// # Errors
+    /// `Repository`, `StanzaMissing`.
+    pub async fn damage(&self) -> Result<Damage> {
+        self.damage_in(&self.archive().await?).await
+    }
+
+    /// Replaces the result of the last verification.
+    ///
+    /// # Errors
+    /// `Repository`, `StanzaMissing`, `Os`.
+    pub async fn store_damage(&self, damage: &Damage) -> Result<()> {
+        let (local, path) = (self.dir.join(FILE), format!("{}/{FILE}", self.archive().await?));
+        durable::replace(
+            &local,
+            &serde_json::to_vec(damage).expect("it has only plain values"),
+            self.run_as,
+        )?;
+        self.script(
+            r#""$@" repo-put --raw "$to" <"$from""#,
+            &[("from", &local.to_string_lossy()), ("to", &path)],
+        )
+        .await
+        .map(drop)
+    }
+
+    /// Returns whether the manifest of the backup `label` can be read. If not, marks that backup as found damaged by `run`.
+    ///
+    /// # Errors
+    /// `Repository`, `StanzaMissing`, `Os`.
+    pub async fn verify_manifest(&self, label: &str, run: u64) -> Result<bool> {
+        match self.tablespaces(label).await {
+            Err(Error::Manifest(label)) => {
+                let mut damage = self.damage().await?;
+                damage.names.entry(label).or_insert(run);
+                self.store_damage(&damage).await.map(|()| false)
+            }
+            read => read.map(|_| true),
+        }
+    }
+
+    /// An invalid file must not prevent a restore. The next verification replaces it.
+    pub(super) async fn damage_in(&self, archive: &str) -> Result<Damage> {
+        const GET: &str = r#""$@" repo-get --raw --ignore-missing "$file" || [ $? = 1 ]"#;
+        let text = self.script(GET, &[("file", &format!("{archive}/{FILE}"))]).await?;
+        Ok(serde_json::from_str(&text).unwrap_or_default())
+    }
+}

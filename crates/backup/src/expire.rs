@@ -1,0 +1,66 @@
+//! Removes expired backups and WAL, and exempts backups from that. Only the primary may call these functions.
+
+use failover::backup::{Coverage, Expiry};
+
+use crate::catalog::HOLD_ANNOTATION;
+use crate::error::{Error, Result};
+use crate::pgbackrest::Pgbackrest;
+use crate::process::{self, TRANSFER_LIMIT};
+
+impl Pgbackrest {
+    /// The full backups that `expiry` removes. They include older ones that `coverage` does not know, such as those
+    /// of an earlier major version.
+    ///
+    /// # Errors
+    /// `Repository`.
+    pub async fn expired_sets(&self, coverage: &Coverage, expiry: &Expiry) -> Result<Vec<String>> {
+        let info = self.info(&[]).await?;
+        let is_unknown = |set: &str| coverage.backups.iter().all(|(backup, _)| backup.label != set);
+        let expires = |set: &str| {
+            expiry.sets.iter().any(|label| label == set)
+                || is_unknown(set) && Some(set) < expiry.wal_before.as_deref()
+        };
+        Ok(info.sets().filter(|set| expires(set) && !info.is_held(set)).map(String::from).collect())
+    }
+
+    /// Carries out an `expiry` that was derived from `coverage`.
+    ///
+    /// # Errors
+    /// `Failed`, also after a warning; `Repository`. The next expiry continues the work.
+    pub async fn expire(&self, coverage: &Coverage, expiry: &Expiry) -> Result<()> {
+        let mut warnings = String::new();
+        for set in self.expired_sets(coverage, expiry).await? {
+            warnings += &self.change("expire", &[&format!("--set={set}")]).await?;
+        }
+        if let Some(first) = expiry.wal_before.as_deref() {
+            let count = self.info(&[]).await?.sets().filter(|set| *set >= first).count();
+            warnings += &self.change("expire", &[&format!("--repo1-retention-archive={count}")]).await?;
+        }
+        if warnings.is_empty() { Ok(()) } else { Err(Error::Failed("expire", process::summary(&warnings))) }
+    }
+
+    /// Whether the backup `label` exists, in any major version.
+    ///
+    /// # Errors
+    /// `Repository`.
+    pub async fn has_backup(&self, label: &str) -> Result<bool> {
+        Ok(self.info(&[]).await?.database_of(label).is_some())
+    }
+
+    /// Holds or releases the backup `label`.
+    ///
+    /// # Errors
+    /// `Failed`.
+    pub async fn set_hold(&self, label: &str, is_held: bool) -> Result<()> {
+        // An empty value removes the annotation.
+        let annotation = format!("--annotation={HOLD_ANNOTATION}={}", if is_held { "y" } else { "" });
+        self.change("annotate", &[&format!("--set={label}"), &annotation]).await.map(drop)
+    }
+
+    /// Returns the warnings.
+    async fn change(&self, name: &'static str, options: &[&str]) -> Result<String> {
+        let command = self
+            .command(&[&[name, "--log-level-console=warn", "--log-level-stderr=error"], options].concat());
+        process::output(command, TRANSFER_LIMIT * 6).await.map_err(|why| Error::Failed(name, why))
+    }
+}

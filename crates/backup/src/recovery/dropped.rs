@@ -1,0 +1,32 @@
+//! Handles a `DROP DATABASE` that had begun but not committed where recovery stopped.
+
+use postgres::Programs;
+use postgres::sql::SqlConnection;
+
+use super::files::Files;
+use crate::error::Result;
+use crate::process::{self, REQUEST_LIMIT, TRANSFER_LIMIT};
+
+/// The first transaction ID after the last checkpoint of the restored files.
+pub(super) async fn next_xid(files: &Files, programs: &Programs) -> Option<u32> {
+    let mut command = process::background(&programs.path("pg_controldata"), 0, files.run_as);
+    command.arg(&files.pgdata);
+    let printed = process::output(command, REQUEST_LIMIT).await.ok()?;
+    printed.lines().find(|line| line.contains("NextXID:"))?.rsplit(':').next()?.parse().ok()
+}
+
+/// Makes such databases valid again, and returns notices. PostgreSQL marks them as invalid outside the transaction. Their
+/// data is complete if the files still exist and the drop began after the backup, that is, from transaction `xid` on.
+pub(super) async fn undo(sql: &SqlConnection, xid: Option<u32>) -> Result<Vec<String>> {
+    let xid = xid.map_or("NULL".to_string(), |xid| format!("'{xid}'"));
+    let query = format!(
+        "UPDATE pg_database SET datconnlimit = -1 WHERE datconnlimit = -2 AND age(xmax) <= age({xid}::xid) \
+         AND pg_database_size(oid) > 0 \
+         RETURNING format('The drop of database %I had not committed at the target. It is restored without its \
+         connection limit.', datname); \
+         SELECT format('Database %I was being dropped at the target and cannot be used. To recover it, restore to an \
+         earlier target.', datname) FROM pg_database WHERE datconnlimit = -2"
+    );
+    let rows = sql.rows_within("check for dropped databases", &query, TRANSFER_LIMIT).await?;
+    Ok(rows.iter().filter_map(|row| row.get(0)).map(String::from).collect())
+}

@@ -1,0 +1,92 @@
+//! Keeps the unarchived WAL of a former primary, or discards that of a primary at the operator's limit.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use cluster::Lsn;
+use os::durable;
+use wal::control_file::ControlFile;
+
+use crate::archive::Archiver;
+use crate::archive::status::WalDir;
+use crate::blocking::off_loop;
+use crate::error::{Error, Result};
+
+impl Archiver {
+    /// The directory of the segments that only this member has and that wait to be archived. It is outside the data
+    /// directory, so that they survive a restartpoint, a rewind and a re-clone.
+    pub fn backlog_dir(&self) -> PathBuf {
+        self.pg.site.dir.dir().join("archive-backlog")
+    }
+
+    /// Moves the unarchived segments before `before` there. The new primary has removed them, so they precede its last
+    /// restartpoint and no rewind needs them.
+    pub(super) async fn keep_backlog(&self, before: Lsn) -> Result<()> {
+        let (dir, owner, kept) = (self.pg.site.dir.clone(), self.pg.site.run_as, self.backlog_dir());
+        off_loop(move || {
+            let Ok(control) = ControlFile::read(&dir.pgdata()) else { return Ok(()) };
+            let wal = WalDir::of(&dir, control.timeline)?;
+            let end = wal.form.segment_of(before.min(control.redo).0);
+            for (name, _) in wal
+                .ready()
+                .into_iter()
+                .filter(|(name, number)| *number < end && wal.pg_wal.join(name).exists())
+            {
+                durable::make_dir(&kept, 0o700, owner)?;
+                let from = wal.pg_wal.join(&name);
+                owner
+                    .with_its_rights(|| move_file(&from, &kept, &name))
+                    .map_err(Error::file("move", &from))?;
+                durable::remove(&wal.pg_wal.join(format!("archive_status/{name}.ready")))?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// On the primary: marks the waiting segments as archived, so that a checkpoint removes them. Returns the names of
+    /// the first and the last, or `None` if their size in bytes is not excessive.
+    ///
+    /// # Errors
+    /// `Os`.
+    pub async fn discard_backlog(
+        &self,
+        is_excessive: impl Fn(u64) -> bool,
+    ) -> Result<Option<(String, String)>> {
+        let _turn = self.turn.lock().await;
+        let Some(mut ledger) = self.ledger().filter(|ledger| ledger.own_from.is_some()) else {
+            return Ok(None);
+        };
+        let wal = WalDir::of(&self.pg.site.dir, ledger.archived.timeline)?;
+        let mut names: Vec<String> = wal.ready().into_iter().map(|(name, _)| name).collect();
+        names.extend(std::mem::take(&mut ledger.deferred).into_keys());
+        names.sort();
+        names.dedup();
+        if !is_excessive(names.len() as u64 * u64::from(wal.form.segment_bytes)) {
+            return Ok(None);
+        }
+        names.iter().try_for_each(|name| wal.mark(name, "ready", "done"))?;
+        // Advancing it here keeps the time of the last archived file.
+        wal.advance(&mut ledger, Lsn::ZERO);
+        self.set_ledger(Some(ledger))?;
+        Ok(names.first().cloned().zip(names.pop()))
+    }
+}
+
+fn move_file(from: &Path, dir: &Path, name: &str) -> io::Result<()> {
+    if fs::rename(from, dir.join(name)).is_err() {
+        // `pg_wal` is on another volume. The copies must not fill the one that the database needs.
+        let room = rustix::fs::statvfs(dir)?;
+        if room.f_bavail < room.f_blocks / 10 {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let partial = dir.join("partial");
+        fs::copy(from, &partial)?;
+        File::open(&partial)?.sync_all()?;
+        // This fails if a restartpoint has recycled the segment during the copy.
+        fs::metadata(from)?;
+        fs::rename(partial, dir.join(name))?;
+    }
+    File::open(dir)?.sync_all()
+}
