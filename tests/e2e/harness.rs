@@ -182,7 +182,9 @@ impl TestCluster {
     /// A later term takes writes, and clients feel it.
     pub async fn next_term(&self, term: u64) {
         self.wait_until("the next term", |s| s.term > term && s.writable).await;
-        self.writes_flow().await;
+        if self.load.is_some() {
+            self.writes_flow().await;
+        }
     }
 
     /// The leader's host is gone until another one leads.

@@ -1,12 +1,15 @@
 //! Runs `tanist` and `psql` with a time limit and checks their results.
 
+use std::fs::File;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::process::{Command, Output};
 
 use playground::layout::Plan;
 use serde_json::Value;
 
-/// The secret key of the S3 server. No command may print it.
+/// The secret key of the S3 server, and a part of every passphrase. No command may print it.
 pub const SECRET: &str = "s3-secret-of-this-test-4f1c9a";
 /// Enough for three attempts of a run, each with the retries of pgBackRest.
 const LIMIT_S: &str = "240";
@@ -51,4 +54,21 @@ fn run(command: &mut Command) -> (Output, String) {
     let printed = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes)).concat();
     assert!(!printed.contains(SECRET), "{command:?} printed the secret key");
     (output, printed)
+}
+
+pub fn write_private(path: &Path, text: &str) {
+    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path);
+    file.unwrap().write_all(text.as_bytes()).unwrap();
+}
+
+/// Writes `cert.pem` and `key.pem` for `localhost`.
+pub fn create_certificate(dir: &Path) {
+    let request = "req -x509 -newkey rsa:2048 -nodes -keyout key.pem -out cert.pem -days 2 \
+            -subj /CN=localhost -addext subjectAltName=DNS:localhost";
+    stdout(limited("openssl").args(request.split(' ')).current_dir(dir));
+}
+
+pub fn paused_psql(plan: &Plan, paused: &Value, sql: &str) -> Command {
+    let port = paused["port"].as_u64().unwrap().try_into().unwrap();
+    psql(plan, Path::new(paused["host"].as_str().unwrap()), port, sql)
 }

@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use playground::layout::{Plan, free_port};
 use playground::processes::send;
 
-use super::commands::{assert_fails, limited, psql, stdout};
+use super::commands::{assert_fails, json, limited, paused_psql, psql, stdout};
 use super::repository::Repository;
 use crate::harness::wait_until;
 
@@ -62,6 +62,17 @@ impl<'a> Host<'a> {
         let mut command = limited(&self.plan.binary);
         command.args(["restore", flag, "--data-dir"]).arg(self.data_dir());
         command
+    }
+
+    /// The result of `sql` in a paused restore, which is then canceled.
+    #[track_caller]
+    pub fn query_at(&self, repository: &Repository, target: &str, flags: &[&str], sql: &str) -> String {
+        let mut restore = repository.command(self.plan, &["restore", "--pause", "--to", target]);
+        restore.args(flags).arg("--data-dir").arg(self.data_dir()).arg("--pg-bin").arg(&self.plan.pg_bin);
+        let paused = json(restore);
+        let result = stdout(&mut paused_psql(self.plan, &paused, sql));
+        json(self.conclude("--cancel"));
+        result
     }
 
     /// Checks that `restore` fails with `code` and changes no file on this host.

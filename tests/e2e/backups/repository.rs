@@ -8,13 +8,14 @@ use api::backups::BackupList;
 use os::{RunAs, durable};
 use playground::layout::Plan;
 
-use super::commands::{json, limited, stdout};
+use super::commands::{SECRET, json, limited, stdout, write_private};
 
 #[derive(Clone)]
 pub struct Repository {
     pub address: String,
     /// Always set for S3, where pgBackRest would otherwise query the instance metadata service.
     pub credentials_file: Option<PathBuf>,
+    pub key_file: Option<PathBuf>,
     /// The test's own pgBackRest configuration.
     pub config: PathBuf,
 }
@@ -26,7 +27,21 @@ impl Repository {
         durable::make_dir(&dir, 0o700, RunAs::for_server().unwrap()).unwrap();
         let address = dir.display().to_string();
         fs::write(&config, format!("[global]\nrepo1-path={address}\n")).unwrap();
-        Self { address, credentials_file: None, config }
+        Self { address, credentials_file: None, key_file: None, config }
+    }
+
+    pub fn encrypted(self) -> Self {
+        let file = self.config.with_file_name("passphrase");
+        write_private(&file, &format!("{SECRET} and more\n"));
+        Self { key_file: Some(file), ..self }
+    }
+
+    /// Replaces the directory with an empty mount point until the result is called.
+    pub fn unmount(&self) -> impl FnOnce() {
+        let volume = format!("{}.volume", self.address);
+        fs::rename(&self.address, &volume).unwrap();
+        durable::make_dir(Path::new(&self.address), 0o700, RunAs::for_server().unwrap()).unwrap();
+        move || fs::rename(volume, &self.address).expect("the mount point is still empty")
     }
 
     pub fn at(&self, address: &str) -> Self {
@@ -39,6 +54,7 @@ impl Repository {
         if let Some(file) = &self.credentials_file {
             tanist.arg(format!("backup.credentials_file={}", file.display()));
         }
+        tanist.args(self.key_file.iter().map(|file| format!("backup.key_file={}", file.display())));
         tanist
     }
 
@@ -49,6 +65,7 @@ impl Repository {
         if let Some(file) = &self.credentials_file {
             command.arg("--credentials-file").arg(file);
         }
+        command.args(self.key_file.iter().map(|file| format!("--key-file={}", file.display())));
         command
     }
 

@@ -3,16 +3,14 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::path::Path;
+
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use checker::{CommitOutcome, History};
 use fault_matrix::fault;
-use playground::layout::Plan;
-use serde_json::Value;
 
-use super::commands::{SECRET, assert_fails, json, limited, psql, stdout};
+use super::commands::{SECRET, assert_fails, json, limited, paused_psql, stdout};
 use super::host::Host;
 use super::repository::Repository;
 use super::s3::{S3Server, assert_keeps_the_secret};
@@ -210,10 +208,9 @@ fn soak_a_restore_pauses_at_a_label_an_lsn_or_a_name_and_resumes_there() {
         kill_during("recovery:", &host.restore(&repository, "latest", &["--pause"]));
         assert_eq!(json(host.conclude("--cancel"))["changed"], true);
         assert_eq!(host.files(), "");
-        // Each of these restores first removes what the one before it has left.
+        // The second continues the first, and a restore to another target removes what they have left.
         for step in ["restore:", "recovery:"] {
             kill_during(step, &host.restore(&repository, "latest", &[]));
-            assert_fails(host.conclude("--resume"), "TAN1057");
         }
         json(host.restore(&repository, "release", &["--pause"]));
         assert_fails(host.restore(&repository, "latest", &[]), "TAN1056");
@@ -228,7 +225,7 @@ fn soak_a_restore_pauses_at_a_label_an_lsn_or_a_name_and_resumes_there() {
 }
 
 /// Runs `restore` without its `timeout` wrapper, and sends it `SIGKILL` when it reports `step`.
-fn kill_during(step: &str, restore: &Command) {
+pub fn kill_during(step: &str, restore: &Command) {
     let mut words = restore.get_args().skip(2);
     let mut command = Command::new(words.next().unwrap());
     let mut child = command.args(words).current_dir("/").stderr(Stdio::piped()).spawn().unwrap();
@@ -237,9 +234,4 @@ fn kill_during(step: &str, restore: &Command) {
     child.kill().unwrap();
     let status = child.wait().unwrap();
     assert!(was_reported && status.code().is_none(), "{command:?} ended before {step} with {status}");
-}
-
-fn paused_psql(plan: &Plan, paused: &Value, sql: &str) -> Command {
-    let port = paused["port"].as_u64().unwrap().try_into().unwrap();
-    psql(plan, Path::new(paused["host"].as_str().unwrap()), port, sql)
 }

@@ -15,8 +15,8 @@ use super::commands::{assert_fails, json, limited, stdout};
 use super::host::Host;
 use super::repository::Repository;
 use super::source::{
-    MANUAL, archive_wal, backup, command, enable, list, sql, switch_wal, unix_time, wait_until_continuous,
-    wait_until_problem, wait_until_summary,
+    MANUAL, archive_wal, backup, command, enable, labels, list, sql, switch_wal, unix_time,
+    wait_until_continuous, wait_until_problem, wait_until_summary,
 };
 use crate::disk::SmallDisk;
 use crate::doctor::wait_until_reported;
@@ -236,7 +236,11 @@ fn soak_a_backup_of_a_deposed_primary_is_abandoned() {
         let script = sql(&cluster, &primary, "SHOW archive_command").replace("archive-push %p", &options);
         let mut by_hand = limited("/bin/sh");
         RunAs::for_server().unwrap().apply(&mut by_hand);
-        stdout(by_hand.args(["-c", &script]).arg(plan.node_dir(&primary).join("run")));
+        stdout(
+            by_hand
+                .args(["-c", script.split_once("&& ").unwrap().1])
+                .arg(plan.node_dir(&primary).join("run")),
+        );
         fault::kill_node(&cluster.stage, &primary);
         for standby in standbys {
             cluster.stage.start(standby).unwrap();
@@ -324,7 +328,7 @@ fn soak_a_corrupt_backup_or_index_fails_the_restore_test() {
         let middle = bytes.len() / 2;
         bytes[middle..middle + 64].fill(0x55);
         fs::write(bundle, bytes).unwrap();
-        assert_fails(command(&cluster, &["backup", "verify"]), "TAN1017");
+        assert_fails(command(&cluster, &["backup", "verify"]), "TAN1026");
         wait_until_problem(&cluster, "TAN1073", true).await;
         assert_eq!(wait_until_summary(&cluster, "a status", |_| true).await.last_verified_ms, None);
         assert_no_scratch_copy(&cluster);
@@ -350,10 +354,6 @@ async fn begin_with_a_backup(name: &str) -> (TestCluster, Repository, String) {
     enable(&cluster, &repository, &MANUAL).await;
     let label = backup(&cluster, &["now"]).await;
     (cluster, repository, label)
-}
-
-fn labels(cluster: &TestCluster) -> Vec<String> {
-    list(cluster).backups.into_iter().map(|entry| entry.label).collect()
 }
 
 fn assert_no_scratch_copy(cluster: &TestCluster) {

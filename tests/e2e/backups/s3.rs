@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::net::TcpStream;
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -12,7 +12,7 @@ use std::time::Duration;
 use playground::layout::free_port;
 use serde_json::json;
 
-use super::commands::{SECRET, limited, stdout};
+use super::commands::{SECRET, create_certificate, limited, stdout, write_private};
 use super::repository::Repository;
 use crate::harness::wait_until;
 
@@ -53,9 +53,7 @@ impl S3Server {
     pub async fn start(program: &str, parent: &Path) -> Self {
         let dir = parent.join(DIR);
         fs::create_dir(&dir).unwrap();
-        let request = "req -x509 -newkey rsa:2048 -nodes -keyout key.pem -out cert.pem -days 2 \
-            -subj /CN=localhost -addext subjectAltName=DNS:localhost";
-        stdout(limited("openssl").args(request.split(' ')).current_dir(&dir));
+        create_certificate(&dir);
         let keys = json!([{ "accessKey": "test", "secretKey": SECRET }]);
         let user =
             json!({ "name": "test", "credentials": keys, "actions": ["Admin", "Read", "Write", "List"] });
@@ -98,7 +96,7 @@ impl S3Server {
         write_private(&config, &options);
         let address =
             format!("s3://backups/shop?region=us-east-1&endpoint={endpoint}&uri_style=path&ca_file={ca}");
-        Repository { address, credentials_file: Some(credentials), config }
+        Repository { address, credentials_file: Some(credentials), key_file: None, config }.encrypted()
     }
 }
 
@@ -127,9 +125,4 @@ pub async fn assert_keeps_the_secret(dir: &Path, test: impl Future<Output = ()>)
             "{file} (mode {mode:o}) has the secret key"
         );
     }
-}
-
-fn write_private(path: &Path, text: &str) {
-    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path);
-    file.unwrap().write_all(text.as_bytes()).unwrap();
 }

@@ -90,3 +90,25 @@ pub async fn wait_until_summary(
 ) -> BackupSummary {
     cluster.wait_until(what, |s| s.backups.as_ref().is_some_and(&holds)).await.backups.unwrap()
 }
+
+pub fn labels(cluster: &TestCluster) -> Vec<String> {
+    list(cluster).backups.into_iter().map(|entry| entry.label).collect()
+}
+
+/// A cluster without a load, for tests that write for themselves.
+pub async fn quiet_cluster(name: &str) -> (TestCluster, Repository) {
+    let mut cluster = TestCluster::begin(name, 3).await;
+    cluster.load.take().unwrap().finish().await;
+    let repository = Repository::directory(&cluster.stage.plan, "repository");
+    (cluster, repository)
+}
+
+pub fn set(cluster: &TestCluster, settings: &[&str]) -> Command {
+    command(cluster, &[&["settings", "set"], settings].concat())
+}
+
+/// Waits until the present is a valid target for every backup, whose end is recorded in whole seconds.
+pub async fn wait_for_next_second() {
+    let now = unix_time().as_secs();
+    wait_until(|| unix_time().as_secs() > now, "the next second").await;
+}

@@ -1,0 +1,185 @@
+//! Damage in the repository or in the database is found, and what is still offered can be restored.
+
+use std::fs::{self, File};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+
+use cluster::Lsn;
+use os::{RunAs, durable};
+
+use super::commands::{assert_fails, json, limited, stdout};
+use super::host::Host;
+use super::repository::Repository;
+use super::source::{
+    MANUAL, archive_wal, backup, command, enable, labels, list, quiet_cluster, set, sql,
+    wait_until_continuous, wait_until_problem, wait_until_summary,
+};
+use crate::harness::{TestCluster, run_test, wait_until};
+
+/// The kinds of file, as patterns for `find`. Consecutive seeds take them in turn.
+const KINDS: [&str; 7] = [
+    "*/archive/*/0*/*-*",
+    "*/bundle/*",
+    "*/archive/*.history",
+    "*/pg_data/*",
+    "*/backup.manifest*",
+    "*.info*",
+    "*",
+];
+
+#[test]
+fn every_offered_point_is_restored_after_a_file_was_damaged() {
+    run_test(damage_files("damage", 0..3, true));
+}
+
+#[test]
+fn soak_every_offered_point_is_restored_after_any_file_was_damaged() {
+    let count = std::env::var("TANIST_DAMAGE_SEEDS").map_or(21, |count| count.parse().unwrap());
+    run_test(damage_files("damage-encrypted", 3..3 + count, true));
+    run_test(damage_files("damage-plain", 3 + count..3 + 2 * count, false));
+}
+
+async fn damage_files(name: &str, seeds: Range<usize>, is_encrypted: bool) {
+    let (cluster, plain) = quiet_cluster(name).await;
+    let repository = if is_encrypted { plain.encrypted() } else { plain };
+    enable(&cluster, &repository, &[MANUAL[0], MANUAL[1], "backup.incremental=true"]).await;
+    let rows = fill(&cluster).await;
+    let host = Host::new(&cluster.stage.plan, "r");
+    let files = KINDS.map(|kind| {
+        stdout(limited("find").arg(&repository.address).args(["-type", "f", "-size", "+0", "-path", kind]))
+    });
+    for seed in seeds {
+        let mut candidates: Vec<&str> = files[seed % KINDS.len()].lines().collect();
+        candidates.sort_unstable();
+        let file = candidates[random(seed, "file") % candidates.len()];
+        let original = fs::read(file).unwrap();
+        let at = random(seed, "offset") % original.len();
+        println!("seed {seed}: {} {file} at {at}", ["changing", "truncating", "removing"][seed % 3]);
+        match seed % 3 {
+            0 => fs::write(file, [&original[..at], &[!original[at]], &original[at + 1..]].concat()),
+            1 => fs::write(file, &original[..at]),
+            _ => fs::remove_file(file),
+        }
+        .unwrap();
+        let verified = command(&cluster, &["backup", "verify"]).output().unwrap();
+        assert!(
+            verified.status.success() || String::from_utf8_lossy(&verified.stderr).contains("TAN1026"),
+            "{verified:?}"
+        );
+        assert!(restore_all(&cluster, &host, &repository, &rows) > 0, "one file ruined every backup");
+        durable::replace(file.as_ref(), &original, RunAs::for_server().unwrap()).unwrap();
+    }
+    backup(&cluster, &["verify"]).await;
+    assert!(list(&cluster).backups.iter().all(|entry| entry.status == "usable"));
+}
+
+fn random(seed: usize, purpose: &str) -> usize {
+    let mut hasher = DefaultHasher::new();
+    (seed, purpose).hash(&mut hasher);
+    hasher.finish().try_into().unwrap()
+}
+
+/// Takes backups on two timelines with rows in between, and returns the position after each row.
+async fn fill(cluster: &TestCluster) -> Vec<Lsn> {
+    sql(cluster, &cluster.leader().await, "CREATE TABLE steps ()");
+    let mut rows = Vec::new();
+    for (kind, args) in [('F', &["now"][..]), ('I', &["now"]), ('F', &["now", "--full"])] {
+        assert!(backup(cluster, args).await.ends_with(kind));
+        if kind == 'I' {
+            cluster.hand_over().await;
+            cluster.whole().await;
+        }
+        let primary = cluster.leader().await;
+        for _ in 0..2 {
+            sql(cluster, &primary, "INSERT INTO steps DEFAULT VALUES");
+            rows.push(sql(cluster, &primary, "SELECT pg_current_wal_insert_lsn()").parse().unwrap());
+            archive_wal(cluster).await;
+        }
+    }
+    wait_until_continuous(cluster).await;
+    rows
+}
+
+/// Restores every usable backup to the last row of its window, which passes all points in between.
+fn restore_all(cluster: &TestCluster, host: &Host<'_>, repository: &Repository, rows: &[Lsn]) -> usize {
+    let (offered, lsn) = (list(cluster), |text: &str| text.parse::<Lsn>().unwrap());
+    let usable: Vec<_> = offered.backups.iter().filter(|entry| entry.status == "usable").collect();
+    for entry in &usable {
+        let start = lsn(&entry.stop_lsn);
+        let end = offered.windows.iter().map(|window| lsn(&window.to_lsn)).find(|end| *end >= start).unwrap();
+        let last = rows.iter().rfind(|row| (start..end).contains(row));
+        let target = last.map_or(entry.label.clone(), Lsn::to_string);
+        let count =
+            host.query_at(repository, &target, &["--backup", &entry.label], "SELECT count(*) FROM steps");
+        assert_eq!(
+            count,
+            rows.iter().filter(|row| *row <= last.unwrap_or(&start)).count().to_string(),
+            "{offered:?}"
+        );
+    }
+    usable.len()
+}
+
+#[test]
+fn a_damaged_backup_is_replaced_and_invalid_pages_do_not_expire_the_last_good_one() {
+    run_test(async {
+        let (cluster, repository) = quiet_cluster("bad-pages").await;
+        enable(&cluster, &repository, &["backup.interval_s=366d", MANUAL[1]]).await;
+        let first = wait_until_summary(&cluster, "a backup", |backups| backups.last_backup.is_some())
+            .await
+            .last_backup
+            .unwrap();
+        fs::remove_file(repository.find(&format!("*/{first}/bundle/1"))).unwrap();
+        assert_fails(command(&cluster, &["backup", "verify"]), "TAN1026");
+        wait_until_problem(&cluster, "TAN1078", true).await;
+        let good = backup(&cluster, &["verify"]).await;
+        assert!(good > first && list(&cluster).backups[0].status == "damaged");
+        wait_until_problem(&cluster, "TAN1078", false).await;
+        stdout(&mut set(&cluster, &MANUAL));
+        let good = unreadable_manifests_are_not_relied_on(&cluster, &repository, &good).await;
+
+        let primary = cluster.leader().await;
+        sql(&cluster, &primary, "CREATE TABLE t WITH (autovacuum_enabled = off) AS SELECT 1 n");
+        let file = sql(
+            &cluster,
+            &primary,
+            "CHECKPOINT; SELECT current_setting('data_directory') || '/' || pg_relation_filepath('t')",
+        );
+        File::options().write(true).open(file).unwrap().write_all_at(b"flipped", 4096).unwrap();
+        for _ in 0..3 {
+            assert_fails(command(&cluster, &["backup", "now", "--full"]), "invalid checksums");
+        }
+        wait_until_problem(&cluster, "TAN1078", true).await;
+        let faulty =
+            || list(&cluster).backups.iter().filter(|entry| entry.status == "checksum-errors").count();
+        wait_until(|| faulty() == 2, "the oldest backup with invalid pages to expire").await;
+        let host = Host::new(&cluster.stage.plan, "r");
+        assert_eq!(json(host.restore(&repository, "latest", &["--dry-run"]))["backup"], good);
+        assert_eq!(host.query_at(&repository, "latest", &[], "TABLE t"), "1");
+        assert_eq!(
+            host.query_at(&repository, &labels(&cluster).pop().unwrap(), &[], "SELECT 't'::regclass"),
+            "t"
+        );
+    });
+}
+
+/// Ruins the full backup `label`, and returns the label of its replacement.
+async fn unreadable_manifests_are_not_relied_on(
+    cluster: &TestCluster,
+    repository: &Repository,
+    label: &str,
+) -> String {
+    let (host, primary) = (Host::new(&cluster.stage.plan, "manifest"), cluster.leader().await);
+    let copies = ["", ".copy"].map(|suffix| repository.find(&format!("*/{label}/backup.manifest{suffix}")));
+    copies.iter().for_each(|file| fs::remove_file(file).unwrap());
+    host.assert_refuses(host.restore(repository, "latest", &["--dry-run"]), "TAN1008");
+    copies.iter().for_each(|file| fs::write(file, "[backrest]\nback").unwrap());
+    host.assert_refuses(host.restore(repository, "latest", &["--dry-run"]), "TAN1008");
+    sql(cluster, &primary, "CREATE DATABASE \"a\nb\"");
+    assert_fails(command(cluster, &["backup", "now"]), "TAN1033");
+    sql(cluster, &primary, "DROP DATABASE \"a\nb\"");
+    let replacement = backup(cluster, &["now"]).await;
+    assert!(replacement.ends_with('F'));
+    replacement
+}
