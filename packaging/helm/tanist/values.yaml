@@ -23,13 +23,16 @@ firstStart:
   parameters: {}
   hba: []
 
-# A repository is s3://BUCKET/PREFIX, or a directory that all members share through members.extraVolumes.
-# existingSecret names a Secret whose key `credentials` sets AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+# A repository is an s3://, azure:// or gs:// address, or a directory that all members share through members.extraVolumes.
+# existingSecret names a Secret whose key `credentials` is the credentials file.
+# keySecret names a Secret whose key `passphrase` encrypts the repository.
 backup:
   # Applied once, when the cluster is created. Later, use `tanist settings set backup.repository=...`.
   repository: ""
   # Mounted as /backup-secret/credentials.
   existingSecret: ""
+  # Mounted as /backup-key/passphrase.
+  keySecret: ""
 
 # Creates the cluster from the repository of another one. Ignored once the cluster exists.
 restore:
@@ -37,6 +40,7 @@ restore:
   # A time with a time zone, an LSN, a backup label, a restore point, or latest.
   to: ""
   existingSecret: ""
+  keySecret: ""
 
 # Any user ID works, but it must not change once the volumes exist. Set the IDs to null if the platform assigns them.
 podSecurityContext:
@@ -49,6 +53,8 @@ podSecurityContext:
     type: RuntimeDefault
 
 members:
+  # An existing service account, whose workload identity gives access to the backup repository.
+  serviceAccountName: ""
   # At least 3. Run `tanist member remove` before lowering it.
   replicas: 3
   # Kubernetes does not allow these two to change after the installation.

@@ -18,6 +18,9 @@ labels: {{- include "tanist.labels" . | nindent 2 }}
 {{- $selector := dict "matchLabels" (include "tanist.labels" . | fromYaml) -}}
 {{- $term := dict "topologyKey" $component.topologyKey "labelSelector" $selector -}}
 automountServiceAccountToken: false
+{{- with $component.serviceAccountName }}
+serviceAccountName: {{ quote . }}
+{{- end }}
 enableServiceLinks: false
 imagePullSecrets: {{ toJson $values.imagePullSecrets }}
 securityContext: {{- toYaml $values.podSecurityContext | nindent 2 }}

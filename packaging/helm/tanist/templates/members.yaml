@@ -68,6 +68,10 @@ spec:
             - name: TANIST_FIRST_START_BACKUP_CREDENTIALS_FILE
               value: /backup-secret/credentials
             {{- end }}
+            {{- if $backup.keySecret }}
+            - name: TANIST_FIRST_START_BACKUP_KEY_FILE
+              value: /backup-key/passphrase
+            {{- end }}
             {{- if or $restore.repository $restore.to }}
             - name: TANIST_RESTORE_REPOSITORY
               value: {{ required "restore.to requires restore.repository" $restore.repository | quote }}
@@ -76,6 +80,10 @@ spec:
             {{- if $restore.existingSecret }}
             - name: TANIST_RESTORE_CREDENTIALS_FILE
               value: /restore-secret/credentials
+            {{- end }}
+            {{- if $restore.keySecret }}
+            - name: TANIST_RESTORE_KEY_FILE
+              value: /restore-key/passphrase
             {{- end }}
             {{- end }}
             {{- include "tanist.env" $members | nindent 12 }}
@@ -108,6 +116,12 @@ spec:
             {{- if $restore.existingSecret }}
             - {name: restore-secret, mountPath: /restore-secret, readOnly: true}
             {{- end }}
+            {{- if $backup.keySecret }}
+            - {name: backup-key, mountPath: /backup-key, readOnly: true}
+            {{- end }}
+            {{- if $restore.keySecret }}
+            - {name: restore-key, mountPath: /restore-key, readOnly: true}
+            {{- end }}
             {{- with .Values.members.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -125,8 +139,16 @@ spec:
         - name: shm
           emptyDir: {medium: Memory, sizeLimit: {{ quote .Values.members.shmSize }}}
         {{- /* These are optional, so that a missing Secret does not keep the database from starting. */}}
+        {{- with $backup.keySecret }}
+        - name: backup-key
+          secret: {secretName: {{ quote . }}, defaultMode: 288, optional: true}
+        {{- end }}
         {{- with $backup.existingSecret }}
         - name: backup-secret
+          secret: {secretName: {{ quote . }}, defaultMode: 288, optional: true}
+        {{- end }}
+        {{- with $restore.keySecret }}
+        - name: restore-key
           secret: {secretName: {{ quote . }}, defaultMode: 288, optional: true}
         {{- end }}
         {{- with $restore.existingSecret }}
