@@ -378,6 +378,7 @@ impl Simulation {
         if self.bug == Some(Bug::RetentionCountsAbandoned) {
             let full = self.repository.backups.values().rev().filter(|backup| backup.full);
             expiry.sets = full.skip(keep as usize).map(|backup| backup.label.clone()).collect();
+            expiry.sets.retain(|set| !self.repository.backups.values().any(|b| b.is_held && b.set() == set));
         }
         self.repository.expire(&expiry);
         require(self.repository.safe_full(self.primary()) >= owed, Violation::Expired)
