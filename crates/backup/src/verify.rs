@@ -182,8 +182,7 @@ async fn read_tables(server: &Recovery, sql: &SqlConnection) -> Result<()> {
 }
 
 async fn column(sql: &SqlConnection, query: &str) -> Result<Vec<String>> {
-    let rows = sql.rows_within("run a query of the restore test", query, ANSWER_LIMIT).await?;
-    Ok(rows.iter().filter_map(|row| row.get(0)).map(String::from).collect())
+    Ok(sql.column_within("run a query of the restore test", query, ANSWER_LIMIT).await?)
 }
 
 async fn value<T: std::str::FromStr>(sql: &SqlConnection, query: &str) -> Result<T> {

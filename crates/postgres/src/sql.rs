@@ -170,6 +170,20 @@ impl SqlConnection {
         Ok(self.rows(what, query).await?.iter().filter_map(|row| row.get(0)).map(str::to_string).collect())
     }
 
+    /// The values in the first column that are not null, of a query that may take up to `limit`.
+    ///
+    /// # Errors
+    /// As [`Self::rows_within`].
+    pub async fn column_within(
+        &self,
+        what: &'static str,
+        query: &str,
+        limit: Duration,
+    ) -> Result<Vec<String>> {
+        let rows = self.rows_within(what, query, limit).await?;
+        Ok(rows.iter().filter_map(|row| row.get(0)).map(String::from).collect())
+    }
+
     /// The first column of the first row.
     ///
     /// # Errors

@@ -27,6 +27,5 @@ pub(super) async fn undo(sql: &SqlConnection, xid: Option<u32>) -> Result<Vec<St
          SELECT format('Database %I was being dropped at the target and cannot be used. To recover it, restore to an \
          earlier target.', datname) FROM pg_database WHERE datconnlimit = -2"
     );
-    let rows = sql.rows_within("check for dropped databases", &query, TRANSFER_LIMIT).await?;
-    Ok(rows.iter().filter_map(|row| row.get(0)).map(String::from).collect())
+    Ok(sql.column_within("check for dropped databases", &query, TRANSFER_LIMIT).await?)
 }

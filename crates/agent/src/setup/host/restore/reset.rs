@@ -51,8 +51,7 @@ pub(super) async fn catalogs(sql: &SqlConnection, secrets: &Secrets) -> Result<V
 }
 
 async fn column(sql: &SqlConnection, what: &'static str, query: &str) -> Result<Vec<String>> {
-    let rows = sql.rows_within(what, query, RESET_LIMIT).await?;
-    Ok(rows.iter().filter_map(|row| row.get(0)).map(String::from).collect())
+    sql.column_within(what, query, RESET_LIMIT).await
 }
 
 /// Deactivates the jobs of pg_cron, and returns notices. No parameter stops them in all of its versions.
