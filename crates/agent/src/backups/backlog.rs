@@ -84,8 +84,8 @@ pub(super) async fn archive_kept(service: Arc<BackupService>) {
     loop {
         let files = segments_in(&dir);
         let warning = (!files.is_empty()).then(|| format!(
-            "{} WAL segments that no other member has wait to be archived{cause}. Repair the backup repository, or remove {} \
-             to give them up", files.len(), dir.display()));
+            "{} unarchived WAL segments exist only on this member{cause}. Repair the backup repository, or remove {} \
+             to discard them", files.len(), dir.display()));
         service.local.archiver.set_warning(KEPT_WAL, warning);
         if files.is_empty() {
             cause.clear();

@@ -84,7 +84,7 @@ impl RestoreTest<'_> {
         Ok(damage)
     }
 
-    /// The last run whose findings the operator has seen. Whoever repeats a failed test by hand has read its error.
+    /// The last run whose findings the operator has seen. An operator who repeats a failed test has read its error.
     fn last_reported(&self) -> u64 {
         let tests = &self.state.backups.verify;
         let failure = tests.last_failure.as_ref().filter(|failure| {
