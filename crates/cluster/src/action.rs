@@ -7,6 +7,7 @@ use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
+use crate::epoch::CutoverTask;
 use crate::protocol::sync_rule::SyncRule;
 use crate::standby_cluster::FollowAction;
 use crate::types::{Lsn, MemberId, Term, Timeline};
@@ -87,4 +88,6 @@ pub enum Action {
     Checkpoint { term: Term },
     /// Shut the server down cleanly and leave it stopped.
     Stop,
+    /// A task of the major upgrade or restore in place with this ID.
+    Cutover { id: u64, task: CutoverTask },
 }

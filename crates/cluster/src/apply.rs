@@ -4,6 +4,7 @@
 //! therefore be a pure function of the state and the command, and must refuse instead of panicking.
 
 mod backup;
+mod cutover;
 mod election;
 mod eligibility;
 mod invitation;
@@ -48,12 +49,14 @@ impl ClusterState {
         }
         next.revision = self.revision.saturating_add(1);
         next.change(command)?;
+        cutover::follow_leadership(&mut next, command, self.leadership.term);
         member_parameters::drop_removed(&mut next);
         Ok(next)
     }
 
     fn change(&mut self, c: &Command) -> Result<(), CommandRefusal> {
         standby_cluster::admit(self, &c.change)?;
+        cutover::admit(self, &c.change)?;
         match &c.change {
             Change::Claim { cluster, settings, members, store, adopts, rds } => {
                 members::claim(self, c, cluster, settings, members, *store)?;
@@ -111,6 +114,8 @@ impl ClusterState {
             Change::Raise { level } => operations::raise(self, c, *level),
             Change::Contest { rival } => operations::contest(self, c, *rival),
             Change::Record(incident) => operations::record(self, c, incident),
+            Change::Cutover(change) => cutover::change(self, c, change),
+            Change::Operation(kind, change) if kind.is_cutover() => cutover::cancel(self, c, *kind, change),
             Change::Operation(kind, change) => operation_record::change(self, c, *kind, change),
             Change::Backup(change) => backup::step(self, c, change),
         }

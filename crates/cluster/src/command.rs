@@ -8,6 +8,7 @@ use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::{BACKUP_LEVEL, BackupChange, EXTENDED_LEVEL};
+use crate::epoch::CutoverChange;
 use crate::fleet::{self, Fleet};
 use crate::history::incident::{INCIDENT_LEVEL, Incident};
 use crate::operation::{OPERATION_LEVEL, OperationChange, OperationKind};
@@ -230,6 +231,8 @@ pub enum Change {
     /// Request, claim or complete a backup or a restore test.
     Backup(Box<BackupChange>),
     Operation(OperationKind, OperationChange),
+    /// Start or advance a major upgrade or a restore in place.
+    Cutover(CutoverChange),
 }
 
 impl From<BackupChange> for Change {
@@ -264,7 +267,7 @@ impl Change {
                 | BackupChange::Fail { .. }
                 | BackupChange::Chain { .. } => BACKUP_LEVEL,
             },
-            Self::Operation(..) => OPERATION_LEVEL,
+            Self::Operation(..) | Self::Cutover(_) => OPERATION_LEVEL,
             Self::Record(_) => INCIDENT_LEVEL,
             Self::Switchover { grace_ms: Some(_), .. } => crate::policy::SESSION_LEVEL,
             Self::Standby(

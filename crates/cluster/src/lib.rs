@@ -23,6 +23,7 @@
 //! | `command`, `refused`, `report`, `action` | what agents exchange and carry out |
 //! | `state` | the cluster state |
 //! | `history` | events, their reasons, and incidents |
+//! | `epoch` | major upgrades and restores in place |
 //! | `standby_cluster`, `fleet`, `plan`, `operation` | the state of standby clusters, RDS instances, scheduled tasks and cluster-wide operations |
 //! | `protocol` | synchronous standby rules, elections, timeline histories, each member's persistent state |
 //! | `member`, `policy` | members and cluster-wide settings |
@@ -38,6 +39,7 @@ mod action;
 mod apply;
 pub mod backup;
 pub mod command;
+pub mod epoch;
 mod fleet;
 mod history;
 mod member;

@@ -1,7 +1,7 @@
 //! Cluster-wide operations: their kinds, their conflicts, and the record of their progress.
 //!
-//! A rotation is stored as an [`Operation`]. The other kinds have fields of their own in the cluster state, because
-//! released versions read them there. `ClusterState::progress` describes both in the same way.
+//! A rotation or a cutover is stored as an [`Operation`]. The other kinds have fields of their own in the cluster
+//! state, because released versions read them there. `ClusterState::progress` describes both in the same way.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -15,23 +15,26 @@ use crate::types::NodeId;
 /// The compatibility level from which the cluster state holds [`Operations`].
 pub const OPERATION_LEVEL: u32 = 5;
 
-/// Pairs of a requested operation and a running operation that blocks it. A new pair must include an
+/// Each requested operation with the running operations that block it. A new conflict must involve an
 /// `OperationKind` that no released version knows, because members of different versions must refuse the same
 /// commands.
-pub(crate) const CONFLICTS: &[(OperationKind, OperationKind)] = {
+pub(crate) const CONFLICTS: &[(OperationKind, &[OperationKind])] = {
     use OperationKind::*;
     &[
-        (Switchover, Switchover),
-        (SiteDemotion, Switchover),
-        (Restart, Restart),
-        (CertificateRenewal, CertificateRenewal),
-        (CaRotation, CaRotation),
-        (PasswordRotation, PasswordRotation),
-        // Anyone who has the old CA's key could read the new passwords, so the CA rotation must finish first.
-        (PasswordRotation, CaRotation),
-        // Only a primary can change role passwords.
-        (PasswordRotation, SiteDemotion),
-        (PasswordRotation, SitePromotion),
+        (Switchover, &[Switchover]),
+        (SiteDemotion, &[Switchover, MajorUpgrade, RestoreInPlace]),
+        (Restart, &[Restart, MajorUpgrade, RestoreInPlace]),
+        (CertificateRenewal, &[CertificateRenewal]),
+        (CaRotation, &[CaRotation, MajorUpgrade, RestoreInPlace]),
+        // Anyone who has the old CA's key could read the new passwords, so a CA rotation must finish first. Only a
+        // primary can change role passwords.
+        (
+            PasswordRotation,
+            &[PasswordRotation, CaRotation, SiteDemotion, SitePromotion, MajorUpgrade, RestoreInPlace],
+        ),
+        (MajorUpgrade, &OperationKind::ALL),
+        // A restore is urgent, and does not wait for a backup of the state that it discards.
+        (RestoreInPlace, &[Switchover, Restart, CaRotation, PasswordRotation, MajorUpgrade, RestoreInPlace]),
     ]
 };
 
@@ -49,10 +52,12 @@ pub enum OperationKind {
     CertificateRenewal,
     CaRotation,
     PasswordRotation,
+    MajorUpgrade,
+    RestoreInPlace,
 }
 
 impl OperationKind {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::Switchover,
         Self::Restart,
         Self::SiteDemotion,
@@ -62,11 +67,19 @@ impl OperationKind {
         Self::CertificateRenewal,
         Self::CaRotation,
         Self::PasswordRotation,
+        Self::MajorUpgrade,
+        Self::RestoreInPlace,
     ];
+
+    /// Whether the operation replaces the database and begins an epoch.
+    #[must_use]
+    pub fn is_cutover(self) -> bool {
+        matches!(self, Self::MajorUpgrade | Self::RestoreInPlace)
+    }
 }
 
-/// The steps of a rotation, in order. Every member completes a step before the next begins, so no member presents a
-/// credential that another one rejects.
+/// The steps of a rotation in order, then from `Prepare` those of a cutover. In a rotation, every member completes a
+/// step before the next begins, so no member presents a credential that another one rejects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[serde(rename_all = "kebab-case")]
 pub enum Step {
@@ -81,6 +94,17 @@ pub enum Step {
     /// Follows `Distribute` if an operator cancels the rotation, or if its credentials were lost with the coordinator.
     #[display("withdrawing the new credentials")]
     RollBack,
+    #[display("preparing while the cluster serves")]
+    Prepare,
+    #[display("stopping the primary")]
+    Stop,
+    #[display("staging the new data directories")]
+    Stage,
+    /// The epoch has begun, so the operation can no longer be rolled back.
+    #[display("starting the new primary")]
+    Start,
+    #[display("running maintenance tasks while the cluster serves")]
+    Finish,
 }
 
 /// How an operation ended.

@@ -1,5 +1,6 @@
 //! Read-only questions about the cluster state and the members' reports.
 
+mod epoch;
 pub mod goal;
 pub mod health;
 mod operations;

@@ -291,6 +291,10 @@ pub struct ServerReport {
     /// The server is down because recovery found the data or the WAL unusable.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub recovery_failed: bool,
+    /// The ID of the cutover for which the data directory is reserved. The server is then reported as down and must
+    /// not be started, whatever `pg_upgrade` does in the directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub frozen: Option<u64>,
 }
 
 impl ServerReport {

@@ -12,6 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::Backups;
+use crate::epoch::{Cutover, Epoch};
 use crate::fleet::Fleet;
 use crate::history::incident::Incident;
 use crate::history::reason::Reason;
@@ -97,6 +98,11 @@ pub struct ClusterState {
     pub backups: Box<Backups>,
     #[cfg_attr(not(feature = "positional"), serde(skip_serializing_if = "BTreeMap::is_empty"))]
     pub operations: Operations,
+    #[cfg_attr(not(feature = "positional"), serde(skip_serializing_if = "Option::is_none"))]
+    pub cutover: Option<Box<Cutover>>,
+    /// Every major upgrade and restore in place that took effect, oldest first.
+    #[cfg_attr(not(feature = "positional"), serde(skip_serializing_if = "Vec::is_empty"))]
+    pub epochs: Vec<Epoch>,
     /// The last events, oldest first.
     pub history: VecDeque<HistoryEvent>,
 }
@@ -344,11 +350,12 @@ impl ClusterState {
         self.follows.as_ref().is_some_and(|f| f.stage == StandbyPhase::Demoting)
     }
 
-    /// The elections that validate timeline histories: those since the cluster's last promotion. Earlier
-    /// history belongs to the source cluster and is not checked.
+    /// The elections that validate timeline histories: those of the current epoch, and since the cluster's last
+    /// promotion from a standby cluster. Earlier history is not checked.
     #[must_use]
     pub fn own_elections(&self) -> &[Election] {
-        let since = self.promoted.as_ref().map_or(Term(0), |p| p.term);
+        let promoted = self.promoted.as_ref().map(|promoted| promoted.term);
+        let since = promoted.max(self.epochs.last().map(|epoch| epoch.term)).unwrap_or(Term(0));
         self.elections.get(self.elections.partition_point(|e| e.term < since)..).unwrap_or_default()
     }
 

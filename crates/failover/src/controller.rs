@@ -290,6 +290,11 @@ impl Controller {
                 if member_state != self.state.members.get(&self.local.node).map(|m| &m.state) {
                     self.timers.member_state_since = now;
                 }
+                let step =
+                    |state: &ClusterState| state.cutover_operation().map(|operation| operation.step_revision);
+                if step(&state) != step(&self.state) {
+                    self.local.cutover.step_since = now;
+                }
                 self.local.on_cluster_state(&self.state, &state);
                 self.state = state;
             }

@@ -12,9 +12,9 @@ use crate::election::{ballot, fast_forward, fencing, stuck, suspicion, switchove
 use crate::operations::{level, plans, restart};
 use crate::replication::rejoin;
 use crate::replication::sync_standbys::{self, SyncRuleStep};
-use crate::standby_cluster;
 use crate::state::View;
 use crate::verdict::{Decision, WaitReason};
+use crate::{cutover, standby_cluster};
 
 /// What an agent should do now.
 #[must_use]
@@ -26,7 +26,7 @@ pub fn decide(view: &View<'_>) -> Decision {
 type DecisionRule = (&'static str, fn(&View<'_>) -> Option<Decision>);
 
 /// The rules by priority. If none applies, the member follows the primary (`rejoin`).
-const RULES: [DecisionRule; 15] = [
+const RULES: [DecisionRule; 16] = [
     ("unknown", unknown),
     ("outsider", outsider),
     ("contested", contested),
@@ -35,6 +35,7 @@ const RULES: [DecisionRule; 15] = [
     ("overtaken", overtaken),
     ("follow_source", standby_cluster::follow),
     ("fence", fence),
+    ("cut_over", cut_over),
     ("step_down", standby_cluster::step_down),
     ("replace_resigned", replace_resigned),
     ("recruit_and_elect", recruit_and_elect),
@@ -121,6 +122,13 @@ fn overtaken(view: &View<'_>) -> Option<Decision> {
 
 fn fence(view: &View<'_>) -> Option<Decision> {
     fencing::fence(view).map(|action| Decision { action: Some(action), ..Decision::default() })
+}
+
+/// Takes part in a major upgrade or a restore in place, while still watching for a failure of the primary.
+fn cut_over(view: &View<'_>) -> Option<Decision> {
+    let mut decision = cutover::decide(view)?;
+    decision.command = decision.command.or_else(|| replace_missing(view)?.command);
+    Some(decision)
 }
 
 /// Begins a new term after this primary has stepped down. In a switchover, the target first gets time to take
@@ -269,12 +277,14 @@ fn lead_open(view: &View<'_>) -> Decision {
         Some(SyncRuleStep::Prove(action)) => change_rule(view, action),
         Some(SyncRuleStep::Ask(change)) => Decision::ask(change),
         Some(SyncRuleStep::Wait) => Decision::wait(WaitReason::Reads),
-        None => switchover::hand_over(view).unwrap_or_default(),
+        None => switchover::hand_over(view).or_else(|| cutover::shut_down(view)).unwrap_or_default(),
     };
     if decision.command.is_none() {
         let orderly = || restart::lead(view).or_else(|| plans::due(view)).or_else(|| level::raise(view));
-        decision.command =
-            switchover::overdue(view).or_else(|| sync_standbys::finish_removal(view)).or_else(orderly);
+        decision.command = switchover::overdue(view)
+            .or_else(|| cutover::overdue(view))
+            .or_else(|| sync_standbys::finish_removal(view))
+            .or_else(orderly);
     }
     // Run the checkpoint even between attempts to change the synchronous standbys. Clones wait for this
     // checkpoint, and the change of standbys might be waiting for those clones.
@@ -300,7 +310,7 @@ fn resigned(view: &View<'_>) -> Option<Change> {
         (switchover::due(view).is_some() && report.promises.resigned_clean) || view.state.is_demoting();
     let timeout =
         if planned { switchover::TAKE_OVER_LIMIT } else { Duration::from_millis(view.turn_ms(100) + 100) };
-    let waited = view.now.since(since) >= timeout;
+    let waited = view.now.since(since) >= cutover::pause_limit(view).unwrap_or(timeout);
     let killed_because = report.killed_because.clone();
     let trigger =
         Trigger::Resigned { leader: leader.clone(), term: report.promises.resigned, killed_because };

@@ -18,6 +18,7 @@
 //! | `controller` | events in, effects out; this agent's report and heartbeat |
 //! | `decide` | the ordered list of decisions; the first that applies wins |
 //! | `operations` | restarts, scheduled tasks, incidents, and the [`forecast`] of an operator's command |
+//! | [`cutover`] | major upgrades and restores in place |
 //! | `standby_cluster` | following another cluster, demotion and promotion |
 //! | `election` | failure detection, fencing, choosing a candidate, switchover |
 //! | `replication` | synchronous standbys; following, rewinding and re-cloning |
@@ -36,6 +37,7 @@ extern crate alloc;
 
 pub mod backup;
 mod controller;
+pub mod cutover;
 mod decide;
 pub mod election;
 pub mod founding;

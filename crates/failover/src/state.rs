@@ -2,6 +2,7 @@
 //!
 //! The controller updates these types from events. Nothing here decides anything.
 
+mod cutover;
 mod facts;
 mod own_wal;
 mod packet_loss;

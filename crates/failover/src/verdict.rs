@@ -106,6 +106,8 @@ pub enum WaitReason {
     /// An operator has paused replay, and no commit needs this standby.
     #[display("for an operator to resume WAL replay")]
     ReplayPaused,
+    #[display("for the new data directories to be staged")]
+    Cutover,
     #[display("for the source cluster")]
     Source,
     #[display("for {_0} to take over")]

@@ -221,7 +221,8 @@ pub fn routes(
         phase: leadership.phase,
         since_ms: leadership.since_ms,
         leader: open.map(|l| l.node.clone()),
-        handing_over: (leadership.target.is_some() || state.is_demoting()) && open.is_some_and(leaving),
+        handing_over: (leadership.target.is_some() || state.is_demoting() || state.is_cutting_over())
+            && open.is_some_and(leaving),
         handover: None,
         paused: leadership.paused,
         has_quorum: Some(voters().filter(|(node, _)| is_heard(node)).count() * 2 > voters().count()),

@@ -62,10 +62,11 @@ impl Drop for ClientHold {
     }
 }
 
-/// Whether the cluster state still calls for a switchover or a demotion in `term`.
+/// Whether the cluster state still calls for a switchover, a demotion or a cutover in `term`.
 #[must_use]
 pub fn is_handed_over(state: &ClusterState, term: Term) -> bool {
-    state.leadership.term == term && (state.leadership.target.is_some() || state.is_demoting())
+    state.leadership.term == term
+        && (state.leadership.target.is_some() || state.is_demoting() || state.is_cutting_over())
 }
 
 fn grace_ms(state: &ClusterState) -> u64 {

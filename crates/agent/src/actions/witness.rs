@@ -55,6 +55,7 @@ impl ActionContext {
             | Action::Restart { .. }
             | Action::Rewind { .. }
             | Action::Track { .. }
+            | Action::Cutover { .. }
             | Action::Checkpoint { .. } => {
                 return Err(cancelled_error("a witness has no database"));
             }

@@ -33,7 +33,7 @@ static ACTING: Mutex<Option<Instant>> = Mutex::const_new(None);
 pub(crate) async fn run(dispatcher: Dispatcher) {
     loop {
         dispatcher.certificates.shared.periodic.rest(Duration::ZERO).await;
-        for kind in dispatcher.store.state().operations.keys() {
+        for kind in dispatcher.store.state().operations.keys().filter(|kind| !kind.is_cutover()) {
             Coordinator::new(&dispatcher, *kind).advance().await;
         }
     }

@@ -57,6 +57,7 @@ impl ClusterState {
         next.store = StoreId { generation: self.store.generation.saturating_add(1), id };
         next.advance_counters(by);
         next.contested = None;
+        next.roll_back_cutover(at_ms, by, "the state store was replaced");
         next.remove_dead_members(dead);
         next.swap_sites(dead);
         next.clear_blocking_tags(by);

@@ -10,10 +10,9 @@ const ERROR_CHARS_MAX: usize = 500;
 
 /// Refuses to start `requested` while an operation that conflicts with it is running.
 pub(super) fn check_conflicts(s: &ClusterState, requested: OperationKind) -> Result<()> {
-    let conflict =
-        CONFLICTS.iter().find(|(kind, other)| *kind == requested && s.current_step(*other).is_some());
+    let blockers = CONFLICTS.iter().filter(|(kind, _)| *kind == requested).flat_map(|(_, others)| *others);
     // Conflicts with a switchover or a restart keep the error codes of earlier releases.
-    match conflict.map(|(_, running)| *running) {
+    match blockers.copied().find(|other| s.current_step(*other).is_some()) {
         None => Ok(()),
         Some(OperationKind::Switchover) => Err(CommandRefusal::SwitchoverPlanned),
         Some(OperationKind::Restart) => Err(CommandRefusal::NothingToDo(
@@ -61,7 +60,7 @@ impl Operation {
             OperationChange::Cancel => match self.step {
                 Step::Distribute | Step::RollBack => self.advance(Step::RollBack, revision),
                 // Members or standalone proxies may already depend on the new credentials.
-                Step::AwaitConfirmation | Step::Activate | Step::Retire => {
+                _ => {
                     return Err(CommandRefusal::CannotCancel(self.kind));
                 }
             },
@@ -70,7 +69,7 @@ impl Operation {
             }
             OperationChange::Update { update, .. } => match update {
                 Update::Advance(step) => self.advance(*step, revision),
-                Update::Error(why) => self.error = Some(why.chars().take(ERROR_CHARS_MAX).collect()),
+                Update::Error(why) => self.set_error(why),
                 Update::Finish(outcome) => {
                     self.error.take_if(|_| *outcome == Outcome::Completed);
                     self.outcome = Some(*outcome);
@@ -80,7 +79,11 @@ impl Operation {
         Ok(())
     }
 
-    fn advance(&mut self, step: Step, revision: u64) {
+    pub(super) fn set_error(&mut self, why: &str) {
+        self.error = Some(why.chars().take(ERROR_CHARS_MAX).collect());
+    }
+
+    pub(super) fn advance(&mut self, step: Step, revision: u64) {
         (self.step, self.step_revision) = (step, revision);
         // A rollback keeps the error that led to it.
         self.error.take_if(|_| step != Step::RollBack);

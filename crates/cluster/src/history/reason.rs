@@ -11,6 +11,7 @@ use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::BackupEvent;
+use crate::epoch::Purpose;
 use crate::fleet::step::FleetChange;
 use crate::history::incident::Incident;
 use crate::member::Tags;
@@ -156,6 +157,7 @@ pub enum Reason {
     Backup(Box<BackupEvent>),
     /// A recorded operation started, or ended with this outcome.
     Operation(OperationKind, Option<Outcome>),
+    EpochBegan(Box<Purpose>),
 }
 
 fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
@@ -259,6 +261,7 @@ impl fmt::Display for Reason {
             Self::Incident(incident) => incident.fmt(f),
             Self::Operation(kind, None) => write!(f, "{kind} started"),
             Self::Operation(kind, Some(outcome)) => write!(f, "{kind} ended: {outcome}"),
+            Self::EpochBegan(purpose) => write!(f, "the {purpose} took effect"),
             Self::Backup(event) => event.fmt(f),
             Self::Standby(event) => event.fmt(f),
             Self::Invited(n) => write!(f, "one-time join token issued for {n}"),

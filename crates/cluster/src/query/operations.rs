@@ -98,7 +98,9 @@ impl ClusterState {
             OperationKind::RestoreTest => attempt(Job::Verify),
             OperationKind::CertificateRenewal
             | OperationKind::CaRotation
-            | OperationKind::PasswordRotation => {
+            | OperationKind::PasswordRotation
+            | OperationKind::MajorUpgrade
+            | OperationKind::RestoreInPlace => {
                 self.running_operation(kind).map(|operation| operation.step.to_string())
             }
         }

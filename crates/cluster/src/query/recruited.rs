@@ -30,9 +30,10 @@ pub fn recruited(
     term: Term,
     evidence: &[Evidence],
 ) -> Result<Position, MissingEvidence> {
-    // A promoted standby cluster must also keep the WAL inherited from its source, which no local rule
-    // covers.
-    let inherits = state.promoted.is_some() && state.leadership.written_off.is_empty();
+    // No rule covers the WAL with which an epoch began, or which a promoted standby cluster inherited from its
+    // source.
+    let inherits =
+        (state.promoted.is_some() || state.epoch().is_some()) && state.leadership.written_off.is_empty();
     let mut needed = state.own_elections().first().filter(|_| inherits).map(|e| e.base).unwrap_or_default();
     let skipped = if on(Mutant::NewestRuleOnly) { state.rules.len().saturating_sub(1) } else { 0 };
     for rule in state.rules.iter().skip(skipped) {

@@ -107,7 +107,7 @@ pub fn overdue(view: &View<'_>) -> Option<Change> {
 }
 
 /// Why the switchover target is not ready to take over.
-fn obstacle(view: &View<'_>, to: &NodeId) -> String {
+pub(crate) fn obstacle(view: &View<'_>, to: &NodeId) -> String {
     let id = view.state.member_id(to).filter(|id| view.fresh(id, view.timing().suspicion_ms).is_some());
     if id.as_ref().is_some_and(|id| volumes::is_disqualified(view, id)) {
         return alloc::format!("a volume of {to} had failed");
@@ -233,7 +233,7 @@ fn successors<'a>(view: &View<'a>) -> Successors<'a> {
 }
 
 /// Whether `node` is a healthy, reachable data member that streams with little lag.
-fn is_ready(view: &View<'_>, node: &NodeId) -> bool {
+pub(crate) fn is_ready(view: &View<'_>, node: &NodeId) -> bool {
     let Some(id) = view.state.member_id(node) else { return false };
     let stays = view.state.member(&id).is_some_and(|m| m.is_data_voter() && !m.reinit);
     let heard = view.fresh(&id, view.timing().suspicion_ms).is_some();

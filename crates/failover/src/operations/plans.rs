@@ -24,8 +24,12 @@ pub fn due(view: &View<'_>) -> Option<Change> {
 
 fn step(view: &View<'_>, plan: &ScheduledTask) -> Option<Change> {
     let change = match &plan.task {
-        // Wait for the rolling restart that is in progress.
-        Task::Restart { .. } if !view.state.restarts().is_empty() => return None,
+        // Wait for the rolling restart or the cutover that is in progress.
+        Task::Restart { .. }
+            if !view.state.restarts().is_empty() || view.state.cutover_operation().is_some() =>
+        {
+            return None;
+        }
         Task::Restart { nodes, leader_first, anyway } => {
             let leader_first = *leader_first || view.server().is_some_and(|s| s.limit_falls);
             let order = RestartRequest { nodes: nodes.clone(), leader_first, anyway: *anyway };

@@ -119,6 +119,9 @@ pub(crate) fn needs_operator(
         }
         return Some(stopped(server, WaitReason::Operator(why.clone())));
     }
+    if view.state.is_former_sysid(server.sysid) {
+        return None;
+    }
     foreign(view, me, record, server)
         .or_else(|| Some(Decision::wait(WaitReason::Operator(unfit(record, server)?))))
 }
@@ -186,6 +189,7 @@ fn next_step(view: &View<'_>, record: &Member, server: &ServerReport, leader: &M
     if remake
         || view.me.promises.rebuilding == Some(RebuildMethod::Clone)
         || server.state == ServerState::Empty
+        || view.state.is_former_sysid(server.sysid)
     {
         return RejoinStep::Clone;
     }
@@ -262,6 +266,10 @@ fn foreign(view: &View<'_>, me: &MemberId, record: &Member, server: &ServerRepor
     let known = view.state.sysid;
     if known == 0 || server.sysid == 0 || server.sysid == known || server.state == ServerState::Empty {
         return None;
+    }
+    if view.me.promises.promise > view.term() {
+        // The directory may belong to a major upgrade that this member's cluster state does not show yet.
+        return Some(Decision::wait(WaitReason::NewerState));
     }
     let why = alloc::format!(
         "{FOREIGN} (system identifier {}, expected {known}); move it \

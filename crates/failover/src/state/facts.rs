@@ -7,11 +7,13 @@ use core::time::Duration;
 
 use cluster::command::{Kind, MemberState};
 use cluster::election_state::RebuildMethod;
+use cluster::epoch::{CutoverTask, ShutdownPoint};
 use cluster::report::{Grant, LeaderReport, Progress, RecruitReply, ServerReport, ServerState, VolumeFault};
 use cluster::standby_cluster::FollowAction;
 use cluster::state::FIRST_LEVEL;
 use cluster::{Action, ClusterState, ElectionState, Lsn, MemberId, NodeId, Term, Time};
 
+use crate::state::cutover::CutoverProgress;
 use crate::state::own_wal::OwnWal;
 use crate::state::progress::ProgressEstimate;
 use crate::state::repair::Repair;
@@ -99,6 +101,7 @@ pub struct LocalState {
     /// The progress of the running action.
     pub progress: Option<Progress>,
     pub estimate: ProgressEstimate,
+    pub cutover: CutoverProgress,
 }
 
 /// Records that a `SyncRule` is in effect: its standbys have acknowledged a WAL record (the barrier) that was
@@ -120,6 +123,8 @@ pub enum ActionOutcome {
     Recruited(RecruitReply),
     /// The `SyncRule` is in effect, and its standbys have acknowledged WAL up to this position.
     Proven(Lsn),
+    /// The upgraded data directory is staged.
+    Converted(ShutdownPoint),
 }
 
 impl LocalState {
@@ -166,6 +171,7 @@ impl LocalState {
             failures: BTreeMap::new(),
             progress: None,
             estimate: ProgressEstimate::default(),
+            cutover: CutoverProgress::default(),
         }
     }
 
@@ -257,7 +263,8 @@ impl LocalState {
         if before.leadership.term != state.leadership.term || reinit(before) != reinit(state) {
             (self.repair.checked, self.repair.next_clone) = (None, Time::default());
         }
-        if before.leadership.target.is_some() && state.leadership.target.is_none() {
+        let stops = |s: &ClusterState| s.leadership.target.is_some() || s.is_cutting_over();
+        if stops(before) && !stops(state) {
             // The next switchover needs its own checkpoints, because buffers will be dirty again by then.
             self.prepared = Term(0);
         }
@@ -276,6 +283,14 @@ impl LocalState {
         let kind = kind_of(&action);
         if matches!(action, Action::HandOver { .. }) && outcome.is_err() {
             self.killed = None;
+        }
+        if let Action::Cutover { id, task } = &action {
+            let result = match &outcome {
+                Ok(ActionOutcome::Converted(base)) => Ok(Some(base.clone())),
+                Ok(_) => Ok(None),
+                Err(error) => Err(error.why.clone()),
+            };
+            self.cutover.record(*id, task, result);
         }
         self.started = action == Action::StartDisconnected && outcome.is_ok();
         match outcome {
@@ -338,6 +353,11 @@ impl LocalState {
                 }
                 FollowAction::Rewind | FollowAction::Clone => self.rebuilt = term,
             },
+            (Action::Cutover { task: CutoverTask::Install, .. }, _) => {
+                (self.recruited, self.failed_recoveries, self.stranded_by) = (None, 0, None);
+                self.wal.on_replaced();
+                self.failures.remove("follow");
+            }
             // A server that had to be killed no longer counts as freshly rebuilt.
             (Action::Fence { .. }, _) => self.rebuilt = Term(0),
             (
@@ -351,6 +371,7 @@ impl LocalState {
                 | Action::ChangeRule { .. }
                 | Action::ResumeReplay
                 | Action::CheckClone { .. }
+                | Action::Cutover { .. }
                 | Action::Stop,
                 _,
             ) => {}

@@ -57,6 +57,12 @@ impl OwnWal {
         self.unchecked = true;
     }
 
+    /// Expects replaced files after a cutover. That does not verify the WAL, because the staged directory could itself
+    /// come from a disk snapshot.
+    pub(crate) fn on_replaced(&mut self) {
+        self.rebuilt = true;
+    }
+
     /// Marks the WAL as verified after a rebuild. That is safe because elections ignore the member's position
     /// until it has caught up.
     pub(crate) fn on_rebuilt(&mut self) {

@@ -4,6 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use core::time::Duration;
 
+use cluster::epoch::CutoverTask;
 use cluster::standby_cluster::FollowAction;
 use cluster::{Action, Time};
 
@@ -72,6 +73,8 @@ pub fn kind_of(action: &Action) -> &'static str {
         Action::Track { method: FollowAction::Stream | FollowAction::Restart, .. } => "follow-source",
         Action::Track { method: FollowAction::Rewind | FollowAction::Clone, .. } => "rebuild-from-source",
         Action::Stop => "stop",
+        Action::Cutover { task: CutoverTask::Thaw, .. } => "thaw",
+        Action::Cutover { .. } => "cutover",
     }
 }
 
@@ -91,7 +94,11 @@ pub fn is_rebuild(action: &Action) -> bool {
 pub(crate) fn preempts(action: &Action, running: &Action) -> bool {
     let urgent = matches!(
         action,
-        Action::Fence { .. } | Action::Recruit { .. } | Action::Stop | Action::HandOver { .. }
+        Action::Fence { .. }
+            | Action::Recruit { .. }
+            | Action::Stop
+            | Action::HandOver { .. }
+            | Action::Cutover { task: CutoverTask::Freeze | CutoverTask::Thaw, .. }
     );
     let protected = matches!(running, Action::Fence { .. } | Action::HandOver { .. });
     let moved = matches!(

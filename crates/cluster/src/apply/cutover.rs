@@ -1,0 +1,289 @@
+//! Applies the steps of a major upgrade or a restore in place, and begins the epoch.
+//!
+//! The old term stays open, with a resigned primary, until the epoch begins. The rules of that term stay active too,
+//! so rolling back needs nothing but an ordinary election.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::string::{String, ToString};
+
+use super::election::{check_opening_rule, check_term, push_rule};
+use super::eligibility::check_eligible;
+use super::operation_record::check_conflicts;
+use crate::command::{Change, Command};
+use crate::epoch::{Cutover, CutoverChange, CutoverPlan, CutoverUpdate, Epoch, ShutdownPoint};
+use crate::history::reason::Reason;
+use crate::member::{Member, MemberState};
+use crate::operation::{Operation, OperationChange, OperationKind, Outcome, Step};
+use crate::protocol::election::{Election, Phase, Trigger};
+use crate::protocol::lineage::TIMELINE_STRIDE;
+use crate::protocol::sync_rule::SyncRule;
+use crate::refused::{CommandRefusal, Result};
+use crate::state::{ClusterState, Leadership};
+use crate::types::{MemberId, NodeId, Position, Term, Timeline};
+
+/// Refuses changes that would interfere with a cutover, or that a member of an earlier epoch has sent.
+pub(super) fn admit(s: &ClusterState, change: &Change) -> Result<()> {
+    if let Change::SetMemberState { state: MemberState::Catchup | MemberState::Voter, attached, .. } = change
+        && s.epoch().is_some_and(|epoch| *attached < epoch.term)
+    {
+        return Err(CommandRefusal::WrongTerm { asked: *attached, current: s.leadership.term });
+    }
+    let Some(cutover) = &s.cutover else { return Ok(()) };
+    let interferes = match change {
+        // The new version was checked against the current settings only.
+        Change::SetSettings { .. } => cutover.plan.purpose.is_upgrade(),
+        Change::Switchover { .. } => s.is_cutting_over(),
+        _ => false,
+    };
+    if interferes { Err(CommandRefusal::OperationRunning(cutover.plan.purpose.kind())) } else { Ok(()) }
+}
+
+/// Follows a change of the term or phase, whichever command caused it.
+pub(super) fn follow_leadership(s: &mut ClusterState, c: &Command, before: Term) {
+    if s.leadership.term != before && s.is_cutting_over() {
+        s.roll_back_cutover(c.at_ms, &c.by, "the primary failed, or a failover was requested");
+    }
+    if s.leadership.phase == Phase::Open && s.cutover_step() == Some(Step::Start) {
+        advance(s, Step::Finish);
+    }
+}
+
+pub(super) fn change(s: &mut ClusterState, c: &Command, change: &CutoverChange) -> Result<()> {
+    let (id, update) = match change {
+        CutoverChange::Start { term, plan } => return start(s, c, *term, plan),
+        CutoverChange::Update { id, update } => (*id, update),
+    };
+    let step = s.cutover_operation().filter(|operation| operation.id == id).ok_or_else(step_ended)?.step;
+    match (update, step) {
+        (CutoverUpdate::Prepared { member, base }, Step::Prepare) => {
+            if mark_ready(s, member, base.as_ref())? {
+                advance(s, Step::Stop);
+            }
+        }
+        (CutoverUpdate::Stopped { term, at }, Step::Stop) => stopped(s, c, *term, at)?,
+        (CutoverUpdate::Staged { member, base }, Step::Stage) => {
+            if mark_ready(s, member, base.as_ref())? {
+                match next_epoch(s, c) {
+                    Ok((epoch, rule)) => begin_epoch(s, c, epoch, rule),
+                    Err(why) => s.roll_back_cutover(c.at_ms, &c.by, &why.to_string()),
+                }
+            }
+        }
+        (CutoverUpdate::RollBack { why }, Step::Prepare | Step::Stop | Step::Stage) => {
+            s.roll_back_cutover(c.at_ms, &c.by, why);
+        }
+        (CutoverUpdate::Finished { problem }, Step::Finish) => {
+            s.end_cutover(c.at_ms, &c.by, Outcome::Completed, problem.clone());
+        }
+        _ => return Err(step_ended()),
+    }
+    Ok(())
+}
+
+/// Handles the commands that all operations share, of which a cutover accepts only `Cancel`.
+pub(super) fn cancel(
+    s: &mut ClusterState,
+    c: &Command,
+    kind: OperationKind,
+    change: &OperationChange,
+) -> Result<()> {
+    let running = s.running_operation(kind).filter(|_| *change == OperationChange::Cancel);
+    let (outcome, problem) = match running.ok_or_else(step_ended)?.step {
+        Step::Start => return Err(CommandRefusal::CannotCancel(kind)),
+        Step::Finish => (Outcome::Completed, Some("the final maintenance tasks were canceled".into())),
+        _ => (Outcome::Canceled, None),
+    };
+    s.end_cutover(c.at_ms, &c.by, outcome, problem);
+    Ok(())
+}
+
+fn step_ended() -> CommandRefusal {
+    CommandRefusal::NothingToDo("that step of the operation has ended".into())
+}
+
+fn check_open(s: &ClusterState, term: Term) -> Result<()> {
+    check_term(s, term)?;
+    if s.leadership.phase != Phase::Open {
+        return Err(CommandRefusal::WrongPhase { term, phase: s.leadership.phase });
+    }
+    if s.leadership.target.is_some() { Err(CommandRefusal::SwitchoverPlanned) } else { Ok(()) }
+}
+
+fn check_participants(s: &ClusterState, plan: &CutoverPlan) -> Result<()> {
+    plan.participants().try_for_each(|member| {
+        s.member(member).ok_or_else(|| CommandRefusal::StaleIncarnation(member.clone()))?;
+        check_eligible(s, &member.node, true)
+    })
+}
+
+fn start(s: &mut ClusterState, c: &Command, term: Term, plan: &CutoverPlan) -> Result<()> {
+    if let Some(follows) = &s.follows {
+        return Err(CommandRefusal::Follows(follows.source.cluster.clone()));
+    }
+    let (kind, id) = (plan.purpose.kind(), s.revision);
+    check_conflicts(s, kind)?;
+    check_open(s, term)?;
+    if s.leadership.leader.as_ref() != Some(&plan.source) || plan.partners.contains(&plan.source) {
+        return Err(CommandRefusal::NotLeader(term));
+    }
+    check_participants(s, plan)?;
+    let (timeline, ready) = (Timeline(s.tli_next), BTreeSet::new());
+    if !plan.purpose.is_upgrade() {
+        s.tli_next = s.tli_next.saturating_add(TIMELINE_STRIDE);
+    }
+    s.cutover =
+        Some(Box::new(Cutover { id, plan: plan.clone(), timeline, ready, base: None, previous: None }));
+    s.operations.insert(kind, Operation { step: Step::Prepare, ..Operation::new(kind, id, c.by.clone()) });
+    s.note(c, Reason::Operation(kind, None));
+    Ok(())
+}
+
+/// Records that `member` has completed the current step, and returns whether all participants have.
+fn mark_ready(s: &mut ClusterState, member: &MemberId, base: Option<&ShutdownPoint>) -> Result<bool> {
+    let cutover =
+        s.cutover.as_mut().filter(|cutover| cutover.plan.includes(member)).ok_or_else(step_ended)?;
+    if !cutover.ready.insert(member.clone()) {
+        return Err(step_ended());
+    }
+    if *member == cutover.plan.source && cutover.base.is_none() {
+        cutover.base = base.cloned();
+    }
+    Ok(cutover.plan.participants().all(|member| cutover.ready.contains(member)))
+}
+
+fn stopped(s: &mut ClusterState, c: &Command, term: Term, at: &ShutdownPoint) -> Result<()> {
+    check_open(s, term)?;
+    let primary = s.election().filter(|e| e.leader.node == c.by && e.tli == at.lineage.timeline);
+    let primary = primary.ok_or(CommandRefusal::NotLeader(term))?.leader.clone();
+    let cutover = s.cutover.as_mut().ok_or_else(step_ended)?;
+    // Only the primary is known to have every commit, and `pg_upgrade` refuses the directory of a standby.
+    if cutover.plan.purpose.is_upgrade() && cutover.plan.source != primary {
+        return Err(CommandRefusal::NotLeader(term));
+    }
+    cutover.previous = Some(at.clone());
+    advance(s, Step::Stage);
+    Ok(())
+}
+
+fn advance(s: &mut ClusterState, step: Step) {
+    let revision = s.revision;
+    if let Some(operation) = s.cutover_operation_mut() {
+        operation.advance(step, revision);
+    }
+    if let Some(cutover) = &mut s.cutover {
+        cutover.ready.clear();
+    }
+}
+
+/// The epoch that the cutover would begin now, with its first synchronous standbys.
+fn next_epoch(s: &ClusterState, c: &Command) -> Result<(Epoch, SyncRule)> {
+    let Some(Cutover { id, plan, timeline, base: Some(base), previous: Some(previous), .. }) =
+        s.cutover.as_deref().cloned()
+    else {
+        return Err(step_ended());
+    };
+    check_participants(s, &plan)?;
+    // Directories of earlier epochs are recognized by their system identifier or by their timeline history.
+    let is_distinct = if plan.purpose.is_upgrade() {
+        base.sysid != s.sysid
+    } else {
+        base.sysid == s.sysid && base.lineage.timeline == timeline
+    };
+    if !is_distinct {
+        let why = "its new data directory has the wrong system identifier or timeline";
+        return Err(CommandRefusal::unfit(&plan.source.node, why));
+    }
+    let rule = first_rule(s, &plan)?;
+    check_opening_rule(s, &plan.source, &rule)?;
+    Ok((Epoch { id, term: s.leadership.term.next(), at_ms: c.at_ms, plan, base, previous }, rule))
+}
+
+/// A rule that requires as many acknowledgments as the last one. If the partners are too few, it also names the
+/// members of the last rule, and the term opens only when enough of them have been rebuilt.
+fn first_rule(s: &ClusterState, plan: &CutoverPlan) -> Result<SyncRule> {
+    let last = s.newest_rule().ok_or_else(step_ended)?;
+    let counts = |member: &&MemberId| {
+        let is_able = |m: &Member| m.is_wal_voter() || m.may_stand_in();
+        **member != plan.source
+            && s.member(member).is_some_and(is_able)
+            && s.zone_allows(&plan.source.node, &member.node)
+    };
+    let mut standbys: BTreeSet<MemberId> = plan.partners.iter().filter(counts).cloned().collect();
+    if standbys.len() < last.rule.acks() as usize {
+        standbys.extend(s.needed().filter(counts).cloned());
+    }
+    SyncRule::new(standbys, last.rule.acks())
+        .map_err(|why| CommandRefusal::BadRule { rule: last.rule.clone(), why: why.to_string().into() })
+}
+
+/// Elects the source in a new term. The old rules are dropped: their primary has resigned, and the new database has
+/// either all of their commits or those that the operator chose to keep.
+fn begin_epoch(s: &mut ClusterState, c: &Command, epoch: Epoch, rule: SyncRule) {
+    let (term, leader) = (epoch.term, epoch.plan.source.clone());
+    for (node, member) in &mut s.members {
+        let has_staged = epoch.plan.participants().any(|participant| participant.node == *node);
+        if member.kind.keeps_wal() && member.state.may_acknowledge() && !has_staged {
+            member.state = MemberState::Clone;
+        }
+    }
+    let elected = Leadership {
+        term,
+        phase: Phase::Elected,
+        leader: Some(leader.clone()),
+        coordinator: Some(c.by.clone()),
+        paused: s.leadership.paused,
+        since_ms: c.at_ms,
+        ..Leadership::default()
+    };
+    if let Leadership { term, leader: Some(leader), .. } = core::mem::replace(&mut s.leadership, elected) {
+        let old_leader = Some(leader.node.clone());
+        s.note(c, Reason::TermBegan { trigger: Trigger::HandedOver { leader, term }, old_leader });
+    }
+    let (tli, parent_tli) = (Timeline(s.tli_next), epoch.base.lineage.timeline);
+    let base = Position::new(Term(0), epoch.base.end);
+    s.elections.push(Election {
+        term,
+        leader: leader.clone(),
+        tli,
+        parent_tli,
+        base,
+        rule: rule.clone(),
+        opened: None,
+    });
+    s.tli_next = s.tli_next.saturating_add(TIMELINE_STRIDE);
+    s.rules.clear();
+    push_rule(s, &leader, rule.clone());
+    s.sysid = epoch.base.sysid;
+    s.note(c, Reason::EpochBegan(Box::new(epoch.plan.purpose.clone())));
+    let evidence = epoch.plan.participants().map(|member| member.node.clone()).collect();
+    s.note(c, Reason::Elected { leader: leader.node, position: base, evidence, rule, planned: true });
+    s.epochs.push(epoch);
+    s.cutover = None;
+    advance(s, Step::Start);
+}
+
+impl ClusterState {
+    /// Does nothing once the epoch has begun.
+    pub(super) fn roll_back_cutover(&mut self, at_ms: u64, by: &NodeId, why: &str) {
+        if self.cutover.is_some() {
+            self.end_cutover(at_ms, by, Outcome::RolledBack, Some(why.into()));
+        }
+    }
+
+    fn end_cutover(&mut self, at_ms: u64, by: &NodeId, outcome: Outcome, problem: Option<String>) {
+        self.cutover = None;
+        let Some(operation) = self.cutover_operation_mut() else { return };
+        operation.outcome = Some(outcome);
+        if let Some(problem) = problem {
+            operation.set_error(&problem);
+        }
+        let reason = Reason::Operation(operation.kind, Some(outcome));
+        self.record(at_ms, by, reason);
+    }
+
+    fn cutover_operation_mut(&mut self) -> Option<&mut Operation> {
+        let kind = self.cutover_operation()?.kind;
+        self.operations.get_mut(&kind)
+    }
+}

@@ -1,0 +1,173 @@
+//! Epochs, and the cutover from one to the next.
+//!
+//! A major upgrade or a restore in place replaces the database with one that does not continue the primary's WAL.
+//! Some members *stage* the new data directory beside the old one. One command then begins an *epoch*, in which only
+//! descendants of the staged directory count. Until that command, any election rolls the operation back.
+
+mod restore;
+mod upgrade;
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+
+use derive_more::Display;
+use serde::{Deserialize, Serialize};
+
+use crate::operation::OperationKind;
+use crate::protocol::lineage::Lineage;
+use crate::types::{Lsn, MemberId, Term, Timeline};
+
+pub use restore::RestorePlan;
+pub use upgrade::UpgradePlan;
+
+/// Why the database is replaced.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[serde(rename_all = "kebab-case")]
+pub enum Purpose {
+    #[display("upgrade from PostgreSQL {} to {}", _0.from, _0.to)]
+    Upgrade(UpgradePlan),
+    #[display("restore to {}", _0.target)]
+    Restore(RestorePlan),
+}
+
+impl Purpose {
+    #[must_use]
+    pub fn kind(&self) -> OperationKind {
+        match self {
+            Self::Upgrade(_) => OperationKind::MajorUpgrade,
+            Self::Restore(_) => OperationKind::RestoreInPlace,
+        }
+    }
+
+    #[must_use]
+    pub fn is_upgrade(&self) -> bool {
+        matches!(self, Self::Upgrade(_))
+    }
+}
+
+/// Identifies the contents of a data directory that was shut down cleanly.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShutdownPoint {
+    pub sysid: u64,
+    pub lineage: Lineage,
+    /// The end of the shutdown checkpoint, which is the last WAL record.
+    pub end: Lsn,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CutoverPlan {
+    pub purpose: Purpose,
+    /// The member that builds the new data directory and becomes the epoch's first primary. It is the primary when
+    /// the operation starts.
+    pub source: MemberId,
+    /// The standbys that stage the directory too, so that they can acknowledge the epoch's first commit.
+    pub partners: BTreeSet<MemberId>,
+    /// The operation is rolled back if the epoch has not begun this long after the primary's shutdown.
+    pub pause_limit_ms: u64,
+}
+
+impl CutoverPlan {
+    /// The members that stage the new data directory before the epoch begins. The source is first.
+    pub fn participants(&self) -> impl Iterator<Item = &MemberId> {
+        [&self.source].into_iter().chain(&self.partners)
+    }
+
+    #[must_use]
+    pub fn includes(&self, member: &MemberId) -> bool {
+        self.participants().any(|participant| participant == member)
+    }
+}
+
+/// A major upgrade or a restore in place that can still be rolled back. Its `Operation` record has the step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cutover {
+    /// The revision that started the operation.
+    pub id: u64,
+    pub plan: CutoverPlan,
+    /// The timeline on which a restored database ends recovery. No election uses it, so a directory that has it in
+    /// its history descends from this restore.
+    pub timeline: Timeline,
+    /// The participants that have completed the current step.
+    pub ready: BTreeSet<MemberId>,
+    /// The new database, once the source has staged it.
+    pub base: Option<ShutdownPoint>,
+    /// The old database, once the primary has shut down.
+    pub previous: Option<ShutdownPoint>,
+}
+
+/// The permanent record of a cutover that took effect.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Epoch {
+    /// The ID of the cutover.
+    pub id: u64,
+    /// The first term.
+    pub term: Term,
+    /// When the epoch began, in Unix milliseconds.
+    pub at_ms: u64,
+    pub plan: CutoverPlan,
+    /// The database with which the epoch began.
+    pub base: ShutdownPoint,
+    /// The database that it replaced.
+    pub previous: ShutdownPoint,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CutoverChange {
+    /// Refused unless `term` is still open, so that a delayed duplicate cannot start the operation again.
+    Start {
+        term: Term,
+        plan: Box<CutoverPlan>,
+    },
+    Update {
+        id: u64,
+        update: CutoverUpdate,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CutoverUpdate {
+    /// A participant has done all that it can while the cluster serves. The source of a restore gives the `base`.
+    Prepared {
+        member: MemberId,
+        base: Option<ShutdownPoint>,
+    },
+    /// The primary of `term` has shut down cleanly and resigned.
+    Stopped {
+        term: Term,
+        at: ShutdownPoint,
+    },
+    /// A participant's server is stopped and its new directory is on disk. The source of an upgrade gives the
+    /// `base`. The last of these updates begins the epoch.
+    Staged {
+        member: MemberId,
+        base: Option<ShutdownPoint>,
+    },
+    RollBack {
+        why: String,
+    },
+    /// The work that follows the release of the clients has ended, possibly with a problem to show.
+    Finished {
+        problem: Option<String>,
+    },
+}
+
+/// What a member does to its own data directory in a cutover. Each task may be repeated, also after a crash.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CutoverTask {
+    /// Archive the remaining WAL of the stopped primary, so that a restore can be undone.
+    Archive,
+    /// Stop the server, and set `ServerReport::frozen` durably. In an upgrade, this fails unless the directory was
+    /// shut down at the old primary's last checkpoint. In a restore, it fails unless the new directory is staged. It
+    /// succeeds without these checks if `Install` was interrupted.
+    Freeze,
+    /// Stage the new directory with `pg_upgrade`. This fails if an earlier attempt was interrupted.
+    Convert,
+    /// Stage the upgraded directory from the local data files and the catalogs that `from` has kept.
+    Receive { from: MemberId },
+    /// Replace the data directory with the staged one, and clear `ServerReport::frozen`.
+    Install,
+    /// Make the old directory usable again, and clear `ServerReport::frozen`. If `Install` has begun, this leaves
+    /// either the new directory or one that is reported as empty.
+    Thaw,
+}

@@ -1,0 +1,15 @@
+//! The parameters of a major upgrade.
+
+use alloc::string::String;
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpgradePlan {
+    /// The current major version.
+    pub from: u32,
+    /// The new major version.
+    pub to: u32,
+    /// The directory of the new programs, if it is not in a usual location.
+    pub pg_bin: Option<String>,
+}

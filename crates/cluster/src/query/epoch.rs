@@ -1,0 +1,64 @@
+//! Questions about the current epoch and a cutover in progress.
+
+use crate::epoch::{Epoch, Purpose, UpgradePlan};
+use crate::operation::{Operation, Step};
+use crate::report::{ServerReport, ServerState};
+use crate::state::ClusterState;
+use crate::types::Timeline;
+
+impl ClusterState {
+    /// The latest epoch, unless the cluster has since taken its history from another cluster.
+    #[must_use]
+    pub fn epoch(&self) -> Option<&Epoch> {
+        let is_own =
+            |epoch: &&Epoch| self.promoted.as_ref().is_none_or(|promoted| promoted.term < epoch.term);
+        self.epochs.last().filter(is_own).filter(|_| self.standby().is_none())
+    }
+
+    /// The last major upgrade that took effect.
+    #[must_use]
+    pub fn last_upgrade(&self) -> Option<&UpgradePlan> {
+        self.epochs.iter().rev().find_map(|epoch| match &epoch.plan.purpose {
+            Purpose::Upgrade(upgrade) => Some(upgrade),
+            Purpose::Restore(_) => None,
+        })
+    }
+
+    /// The running major upgrade or restore in place. It outlasts `cutover` by the steps `Start` and `Finish`.
+    #[must_use]
+    pub fn cutover_operation(&self) -> Option<&Operation> {
+        self.operations.values().find(|operation| operation.kind.is_cutover() && operation.outcome.is_none())
+    }
+
+    #[must_use]
+    pub fn cutover_step(&self) -> Option<Step> {
+        self.cutover_operation().map(|operation| operation.step)
+    }
+
+    /// Whether the primary must shut down for a cutover, or has done so.
+    #[must_use]
+    pub fn is_cutting_over(&self) -> bool {
+        matches!(self.cutover_step(), Some(Step::Stop | Step::Stage))
+    }
+
+    /// Whether this cluster had the system identifier `sysid` before a major upgrade.
+    #[must_use]
+    pub fn is_former_sysid(&self, sysid: u64) -> bool {
+        sysid != self.sysid && self.epochs.iter().any(|epoch| epoch.previous.sysid == sysid)
+    }
+
+    /// Whether a data directory belongs to an earlier epoch, and cannot reach the current one by replaying WAL.
+    #[must_use]
+    pub fn is_superseded(&self, server: &ServerReport) -> bool {
+        let is_abandoned = |epoch: &Epoch| {
+            let (own, base) = (&server.lineage, &epoch.base.lineage);
+            let is_known = server.sysid == self.sysid && own.timeline != Timeline(0);
+            // A history without ancestors may only lack its history file.
+            let descends =
+                own.contains(base.timeline) || self.own_elections().iter().any(|e| e.tli == own.timeline);
+            !epoch.plan.purpose.is_upgrade() && is_known && !descends && !own.can_follow(server.end, base)
+        };
+        server.state != ServerState::Empty
+            && (self.is_former_sysid(server.sysid) || self.epoch().is_some_and(is_abandoned))
+    }
+}

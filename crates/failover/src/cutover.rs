@@ -1,0 +1,255 @@
+//! Each member's part in a major upgrade or a restore in place.
+//!
+//! ```text
+//!             Prepare        Stop                 Stage              │ Start                Finish
+//!   source    (background)   shut down, Archive   Freeze, Convert    │ Install, promote
+//!   partner   (background)                        Freeze, Receive    │ Install, follow
+//!   others    ──────────────────── serve reads ──────────────────────│ Freeze               Receive, Install
+//!                                                            the epoch begins
+//! ```
+//!
+//! `Archive` belongs to a restore, which stages its directory in the step `Prepare`. `Convert` and `Receive` belong to
+//! an upgrade. A member that cannot stage the new directory is rewound or re-cloned like any diverged standby.
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use cluster::command::{Change, Kind, MemberState};
+use cluster::epoch::{Cutover, CutoverChange, CutoverTask, CutoverUpdate, Epoch, ShutdownPoint};
+use cluster::operation::Step;
+use cluster::report::{ServerReport, ServerState};
+use cluster::state::Phase;
+use cluster::{Action, MemberId};
+
+use crate::election::switchover;
+use crate::state::{ClusterSnapshot, View, retry};
+use crate::verdict::{Decision, WaitReason};
+
+/// How long the operation waits for an unreachable or lagging participant while the cluster still serves.
+const READY_LIMIT: Duration = Duration::from_secs(60);
+/// After this many failed tasks, a member gives up on the staged directory and is rebuilt.
+const FAILURES_MAX: u32 = 3;
+
+/// Chooses the standbys that stage the new directory together with the primary. They are as few as can acknowledge a
+/// commit, so that the others keep serving reads. If commits wait for none, one of several is chosen anyway, which
+/// can then replace a source that fails.
+#[must_use]
+pub fn partners(snapshot: ClusterSnapshot<'_>) -> BTreeSet<MemberId> {
+    let state = snapshot.state;
+    let Some(active) = state.newest_rule() else { return BTreeSet::new() };
+    let streams = |id: &MemberId| {
+        let server = snapshot.alive(&id.node).and_then(|report| report.server.as_ref());
+        server.is_some_and(|server| server.streaming == Some(active.term) && !server.replay_paused)
+    };
+    let able = state
+        .member_ids()
+        .filter(|(id, m)| m.is_data_voter() && !m.reinit && m.tags.delay_s == 0 && streams(id));
+    let mut able: Vec<_> = able
+        .filter(|(id, m)| *id != active.leader && (m.tags.upstream.is_none() || active.rule.names(id)))
+        .collect();
+    able.sort_by_key(|(id, m)| core::cmp::Reverse((active.rule.names(id), m.leads(), m.tags.priority)));
+    let count = (active.rule.acks() as usize).max(usize::from(able.len() > 1));
+    able.into_iter().take(count).map(|(id, _)| id).collect()
+}
+
+/// On a running primary: checkpoints and shuts down once the partners are ready.
+pub(crate) fn shut_down(view: &View<'_>) -> Option<Decision> {
+    let cutover = view.state.cutover.as_deref().filter(|_| view.state.cutover_step() == Some(Step::Stop))?;
+    if obstacle(view, cutover).is_some() || overdue(view).is_some() {
+        return None;
+    }
+    let term = view.term();
+    Some(Decision::act(
+        view,
+        if view.me.prepared < term { Action::Prepare { term } } else { Action::HandOver { term } },
+    ))
+}
+
+/// On a running primary: rolls back an operation that cannot proceed.
+pub(crate) fn overdue(view: &View<'_>) -> Option<Change> {
+    let cutover = view.state.cutover.as_deref()?;
+    let is_stopping = matches!(view.running, Some(Action::Prepare { .. } | Action::HandOver { .. }));
+    let is_late = view.state.is_cutting_over()
+        && !is_stopping
+        && view.now.since(view.me.cutover.step_since) >= READY_LIMIT;
+    let why = if cutover.plan.purpose.is_upgrade() && view.my_id().as_ref() != Some(&cutover.plan.source) {
+        "another member became the primary".into()
+    } else {
+        let failure =
+            || ["prepare", "hand-over"].iter().find_map(|kind| Some(view.me.failures.get(kind)?.why.clone()));
+        lost_participant(view, cutover, READY_LIMIT)
+            .or_else(|| obstacle(view, cutover).or_else(failure).filter(|_| is_late))?
+    };
+    Some(update(cutover.id, CutoverUpdate::RollBack { why }))
+}
+
+/// Why the primary must not shut down yet.
+fn obstacle(view: &View<'_>, cutover: &Cutover) -> Option<String> {
+    if view.state.leadership.target.is_some() {
+        return Some("a switchover is scheduled".into());
+    }
+    let mut others = cutover.plan.participants().filter(|member| member.node != view.me.node);
+    others
+        .find(|member| !switchover::is_ready(view, &member.node))
+        .map(|member| switchover::obstacle(view, &member.node))
+}
+
+/// Describes a participant that is being rebuilt or removed, or has been silent for `limit`.
+fn lost_participant(view: &View<'_>, cutover: &Cutover, limit: Duration) -> Option<String> {
+    cutover.plan.participants().filter(|member| member.node != view.me.node).find_map(|member| {
+        let heard = view.peers.get(&member.node).map_or(view.me.cutover.step_since, |peer| peer.at);
+        if view.now.since(heard) >= limit {
+            return Some(format!("{} became unreachable", member.node));
+        }
+        // A former primary is rewound after a failover, which need not end a long restore.
+        let stays = view.state.member(member).is_some_and(|m| m.has_membership() && !m.leaving);
+        (!stays).then(|| format!("{} was removed or has lost its data", member.node))
+    })
+}
+
+/// How long the other members leave the term to a primary that has resigned, if it did so for a cutover.
+pub(crate) fn pause_limit(view: &View<'_>) -> Option<Duration> {
+    let cutover = view.state.cutover.as_deref().filter(|_| view.state.is_cutting_over())?;
+    view.fresh(view.other_leader()?, view.timing().patience_ms)
+        .filter(|report| report.promises.resigned_clean)?;
+    Some(Duration::from_millis(cutover.plan.pause_limit_ms).saturating_add(switchover::TAKE_OVER_LIMIT))
+}
+
+/// The decision of a member whose server is, or must be, stopped for a cutover or because of an epoch.
+pub(crate) fn decide(view: &View<'_>) -> Option<Decision> {
+    let (server, me) = (view.server()?, view.my_id().filter(|_| view.me.kind == Kind::Data)?);
+    if matches!(view.running, Some(Action::Cutover { task: CutoverTask::Install | CutoverTask::Thaw, .. })) {
+        return Some(Decision::default());
+    }
+    // A restarted agent may see a state from before the cutover started or ended.
+    let is_outdated =
+        view.me.promises.promise > view.term() || server.frozen.is_some_and(|id| id > view.state.revision);
+    let is_staging = view.state.cutover_step() == Some(Step::Stage);
+    if is_outdated && (server.frozen.is_some() || is_staging) {
+        return Some(Decision::wait(WaitReason::NewerState));
+    }
+    let (cutover, epoch) = (view.state.cutover.as_deref(), view.state.epoch());
+    match (server.frozen, cutover, epoch) {
+        (Some(id), _, Some(epoch)) if id == epoch.id => enter_epoch(view, epoch, &me, server),
+        (Some(id), _, _) if cutover.is_none_or(|cutover| cutover.id != id) => {
+            Some(perform(view, id, CutoverTask::Thaw))
+        }
+        (Some(_), _, _) if !is_staging => Some(Decision::wait(WaitReason::NewerState)),
+        (None, _, Some(epoch)) if is_superseded(view, epoch, server) => enter_epoch(view, epoch, &me, server),
+        (_, Some(cutover), _) if is_staging => {
+            Some(supervise(view, cutover).unwrap_or_else(|| stage(view, cutover, &me)))
+        }
+        (_, Some(cutover), _) if view.state.is_cutting_over() && !is_outdated => {
+            report_shutdown(view, cutover)
+        }
+        _ => None,
+    }
+}
+
+/// Rolls the operation back if a local task has failed or, on the stopped primary, if the pause lasts too long.
+fn supervise(view: &View<'_>, cutover: &Cutover) -> Option<Decision> {
+    let limit = Duration::from_millis(cutover.plan.pause_limit_ms);
+    let is_late = view.timers.resigned_since.is_some_and(|since| view.now.since(since) >= limit);
+    let late = is_late.then(|| format!("writes were paused for more than {} s", limit.as_secs()));
+    let stalled = lost_participant(view, cutover, view.failure_timeout()).or(late).filter(|_| view.i_lead());
+    let why =
+        view.me.cutover.of(cutover.id).error.map(|why| format!("{}: {why}", view.me.node)).or(stalled)?;
+    Some(Decision::ask(update(cutover.id, CutoverUpdate::RollBack { why })))
+}
+
+/// Ends the step `Stop` on a primary that has shut down cleanly. After any other end, an election follows.
+fn report_shutdown(view: &View<'_>, cutover: &Cutover) -> Option<Decision> {
+    let (term, durable) = (view.term(), &view.me.promises);
+    let is_clean = view.i_lead() && durable.resigned == term && durable.resigned_clean;
+    let end = durable.resigned_at.filter(|_| is_clean && view.state.leadership.target.is_none())?.lsn;
+    let at = ShutdownPoint { sysid: view.state.sysid, lineage: durable.resigned_lineage.clone()?, end };
+    supervise(view, cutover).or_else(|| {
+        Some(if cutover.plan.purpose.is_upgrade() || view.me.cutover.of(cutover.id).has_archived {
+            Decision::ask(update(cutover.id, CutoverUpdate::Stopped { term, at }))
+        } else {
+            perform(view, cutover.id, CutoverTask::Archive)
+        })
+    })
+}
+
+fn stage(view: &View<'_>, cutover: &Cutover, me: &MemberId) -> Decision {
+    let (id, plan, done) = (cutover.id, &cutover.plan, view.me.cutover.of(cutover.id));
+    if !plan.includes(me) || cutover.ready.contains(me) {
+        Decision::wait(WaitReason::Cutover)
+    } else if !done.has_frozen {
+        perform(view, id, CutoverTask::Freeze)
+    } else if done.has_staged || !plan.purpose.is_upgrade() {
+        Decision::ask(update(id, CutoverUpdate::Staged { member: me.clone(), base: done.base }))
+    } else if *me == plan.source {
+        perform(view, id, CutoverTask::Convert)
+    } else if cutover.base.is_some() {
+        perform(view, id, CutoverTask::Receive { from: plan.source.clone() })
+    } else {
+        Decision::wait(WaitReason::Cutover)
+    }
+}
+
+/// Whether the local directory belongs to an earlier epoch, and no rewind or re-clone has begun to replace it.
+fn is_superseded(view: &View<'_>, epoch: &Epoch, server: &ServerReport) -> bool {
+    let is_rebuilt = view.me.promises.rebuilding.is_some()
+        || view.running.is_some_and(retry::is_rebuild)
+        || view.me.rebuilt >= epoch.term;
+    !is_rebuilt && view.state.is_superseded(server)
+}
+
+/// Replaces a directory of an earlier epoch. Returns `None` once it is stopped and must be rewound or re-cloned.
+fn enter_epoch(view: &View<'_>, epoch: &Epoch, me: &MemberId, server: &ServerReport) -> Option<Decision> {
+    if view.me.promises.promise < epoch.term {
+        // After a restart, this promise shows that a state from before the epoch is outdated.
+        return Some(Decision { promise: Some(epoch.term), ..Decision::default() });
+    }
+    let (id, done, is_frozen) = (epoch.id, view.me.cutover.of(epoch.id), server.frozen.is_some());
+    let record = view.my_member()?;
+    let may_try = done.failures < FAILURES_MAX && !record.reinit;
+    if is_frozen && may_try && (epoch.plan.includes(me) || done.has_staged) {
+        return Some(perform(view, id, CutoverTask::Install));
+    }
+    if view.i_lead() && !is_frozen {
+        // The staged directory is lost, so another member must be elected.
+        let term = view.term();
+        return (view.me.promises.resigned < term).then(|| Decision::act(view, Action::Fence { term }));
+    }
+    let holder = epoch
+        .plan
+        .participants()
+        .find(|member| *member != me && view.fresh(member, view.timing().patience_ms).is_some());
+    let can_link = epoch.plan.purpose.is_upgrade()
+        && may_try
+        && record.state == MemberState::Clone
+        && !epoch.plan.includes(me)
+        && (is_frozen || server.sysid == epoch.previous.sysid);
+    Some(match holder.filter(|_| can_link) {
+        Some(_) if !done.has_frozen => perform(view, id, CutoverTask::Freeze),
+        None if is_frozen => perform(view, id, CutoverTask::Thaw),
+        None if server.state != ServerState::Down => Decision::act(view, Action::Stop),
+        _ if defers_to_participants(view, epoch, me) => {
+            Decision::wait(WaitReason::Opening(epoch.plan.source.node.clone()))
+        }
+        Some(from) => perform(view, id, CutoverTask::Receive { from: from.clone() }),
+        None => return None,
+    })
+}
+
+/// Whether to wait until the epoch's first term opens. This member's work would prolong the pause, and a rewind is
+/// possible only in an open term.
+fn defers_to_participants(view: &View<'_>, epoch: &Epoch, me: &MemberId) -> bool {
+    (view.term(), view.phase()) == (epoch.term, Phase::Elected)
+        && !view.state.is_in_rules(me)
+        && view.now.since(view.timers.phase_since) < view.term_limit()
+}
+
+fn perform(view: &View<'_>, id: u64, task: CutoverTask) -> Decision {
+    Decision::act(view, Action::Cutover { id, task })
+}
+
+fn update(id: u64, update: CutoverUpdate) -> Change {
+    Change::Cutover(CutoverChange::Update { id, update })
+}
