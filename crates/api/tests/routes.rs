@@ -7,6 +7,8 @@ use api::routes::{
     commit_resolution, commit_resolution_of, routes,
 };
 use cluster::command::{Kind, Member, MemberState};
+use cluster::epoch::{Cutover, CutoverPlan, Epoch, Purpose, ShutdownPoint};
+use cluster::operation::{Operation, OperationKind, Step};
 use cluster::report::{LeaderReport, Report, ServerReport, ServerState};
 use cluster::state::{Election, Leadership, Phase, Switchover};
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Position, SyncRule, Term, Timeline};
@@ -237,6 +239,71 @@ fn routes_show_which_terms_are_in_the_current_timeline_history() {
     let newest: Vec<u64> = published(&state).iter().map(|o| o.term).collect();
     assert_eq!((newest.len(), newest[0]), (OPENINGS_MAX, 25));
     assert!(published(&state).iter().all(|o| o.survives));
+}
+
+fn cutover_plan(purpose: Purpose) -> CutoverPlan {
+    CutoverPlan { purpose, source: id("n1"), partners: [id("n2")].into(), pause_limit_ms: 60_000 }
+}
+
+fn shut_down_on(timeline: u32) -> ShutdownPoint {
+    let lineage = cluster::Lineage { ancestors: Vec::new(), timeline: Timeline(timeline) };
+    ShutdownPoint { sysid: 1, lineage, end: Lsn(1000) }
+}
+
+#[test]
+fn in_doubt_commit_survives_an_upgrade_and_is_unknown_after_a_restore() {
+    for (purpose, root, expected) in [
+        (Purpose::Upgrade(Default::default()), 1, CommitResolution::AskXactStatus),
+        (Purpose::Restore(Default::default()), 4, CommitResolution::Unknown),
+    ] {
+        let mut state = cluster_in(Phase::Open);
+        // The epoch's first primary failed before its promotion.
+        state.elections =
+            vec![election(1, 2, 1, Some(10)), election(2, 6, root, None), election(3, 8, root, Some(90))];
+        let (plan, base, previous) = (cutover_plan(purpose), shut_down_on(root), shut_down_on(2));
+        state.epochs = vec![Epoch { id: 1, term: Term(2), at_ms: 0, plan, base, previous }];
+        let openings = routes(&state, &BTreeMap::new(), &node("n2"), LocalStatus::default()).openings;
+        assert_eq!(
+            commit_resolution_of(&openings, TransactionOrigin { term: 1, timeline: 2 }, 50, 8),
+            Some(expected)
+        );
+    }
+}
+
+#[test]
+fn standby_with_all_wal_serves_reads_while_the_primary_is_stopped_for_a_cutover() {
+    let (mut state, kind) = (cluster_in(Phase::Open), OperationKind::MajorUpgrade);
+    let plan = cutover_plan(Purpose::Upgrade(Default::default()));
+    state.cutover = Some(Box::new(Cutover {
+        id: 1,
+        plan,
+        timeline: Timeline(9),
+        ready: [].into(),
+        base: None,
+        previous: None,
+    }));
+    state.operations.insert(kind, Operation { step: Step::Stage, ..Operation::new(kind, 1, node("n1")) });
+    let serves = |standby: &str, replay, term_seen| {
+        let mut reports = leader_reports(|r| {
+            (r.term_seen, r.promises.resigned) = (Term(term_seen), Term(3));
+            r.promises.resigned_at = Some(Position::new(Term(3), Lsn(1000)));
+        });
+        let server = ServerReport {
+            state: ServerState::Standby,
+            lineage: shut_down_on(7).lineage,
+            replay: Lsn(replay),
+            ..ServerReport::default()
+        };
+        reports.insert(node(standby), (Report { server: Some(server), ..Report::first(id(standby)) }, 0));
+        routes(&state, &reports, &node(standby), LocalStatus::default())
+            .members
+            .iter()
+            .any(|m| m.streaming && !m.maintenance)
+    };
+    assert!(serves("n3", 1000, 3));
+    assert!(!serves("n3", 999, 3), "it lacks WAL");
+    assert!(!serves("n3", 1000, 4), "the next term has begun");
+    assert!(!serves("n2", 1000, 3), "a partner is about to stop");
 }
 
 #[test]

@@ -172,7 +172,9 @@ fn of_each_member<'a>(
         let report = reports.get(m.name.as_str()).copied();
         let follower = report.filter(|_| m.role == "standby" || m.role == "wal-witness");
         let no_wal = follower.zip(stalls).and_then(|(report, stalls)| missing_wal(state, report, stalls));
-        all.extend(of_member(state, m, no_wal));
+        // The cluster-wide problem explains why these servers are stopped.
+        let is_frozen = report.and_then(|r| r.server.as_ref()).is_some_and(|server| server.frozen.is_some());
+        all.extend(of_member(state, m, no_wal).filter(|_| !(is_frozen && state.is_cutting_over())));
         all.extend(report.into_iter().flat_map(|r| warnings(r).chain(checks::of_host(r))));
     }
     all
@@ -202,6 +204,9 @@ fn reachable_voters(state: &ClusterState, agents: usize, etcd: Option<&EtcdStatu
 #[must_use]
 pub fn why(state: &ClusterState) -> String {
     use cluster::Reason as R;
+    if let Some(epoch) = state.epoch().filter(|epoch| epoch.term == state.leadership.term) {
+        return epoch.plan.purpose.to_string();
+    }
     let over_rds = |step: &FleetChange| {
         matches!(
             step,
@@ -255,6 +260,7 @@ pub fn why(state: &ClusterState) -> String {
         | R::Invited(_)
         | R::Redeemed(_)
         | R::Operation(..)
+        | R::EpochBegan(_)
         | R::Raised { .. }
         | R::Contested { .. }
         | R::Incident(_)

@@ -186,7 +186,18 @@ pub(crate) fn problems(
     of_members: Vec<Problem>,
 ) -> Vec<Problem> {
     let mut all = Vec::new();
-    if !open {
+    if let Some(cutover) = state.cutover.as_ref().filter(|_| !open && leader_heard && state.is_cutting_over())
+    {
+        let (purpose, limit) = (&cutover.plan.purpose, api::units::span(cutover.plan.pause_limit_ms));
+        let advice = format!(
+            "no action is needed: it is rolled back if the pause exceeds {limit}; 'tanist operations' shows its progress"
+        );
+        all.push(problem(
+            "TAN0610",
+            format!("the cluster is not writable: writes are paused for the {purpose}"),
+            &advice,
+        ));
+    } else if !open {
         let what = unwritable_reason(state, leader_heard, members);
         all.push(problem("TAN0610", what, &unwritable_advice(state, leader_heard, members)));
     }

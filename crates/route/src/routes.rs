@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use cluster::command::{Kind, Member, MemberState};
 use cluster::rds::Observers;
 use cluster::report::{LeaderReport, Report, ServerState};
-use cluster::state::{Election, Phase};
+use cluster::state::Phase;
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
@@ -87,7 +87,8 @@ pub struct RouteMember {
     pub agent: String,
     pub zone: String,
     pub role: RouteRole,
-    /// The member streams WAL from the primary of the current term.
+    /// The member streams WAL from the primary of the current term, or has replayed all WAL of a primary that is
+    /// stopped for a major upgrade or a restore.
     pub streaming: bool,
     /// `None` if the lag is unknown.
     pub replay_lag_ms: Option<u64>,
@@ -214,6 +215,11 @@ pub fn routes(
     let registered = state.members.iter().filter(|(_, m)| m.has_membership());
     let voters = || state.members.iter().filter(|(_, m)| m.votes());
     let is_heard = |node: &NodeId| reports.get(node).is_some_and(|(_, age)| *age < REPORT_AGE_MS_MAX);
+    // Only a recent report from the stopped primary shows that the next term has not begun.
+    let stopped = elected.filter(|l| state.is_cutting_over() && is_heard(&l.node)).and_then(report_of);
+    let stopped =
+        stopped.filter(|r| r.term_seen == leadership.term && r.promises.resigned == leadership.term);
+    let final_lsn = stopped.and_then(|r| r.promises.resigned_at).map(|end| end.lsn);
     let mut routes = Routes {
         cluster: state.cluster.clone(),
         from: me.clone(),
@@ -226,8 +232,8 @@ pub fn routes(
         handover: None,
         paused: leadership.paused,
         has_quorum: Some(voters().filter(|(node, _)| is_heard(node)).count() * 2 > voters().count()),
-        members: registered.map(|(n, m)| member(state, n, m, reports.get(n), leading)).collect(),
-        openings: if leadership.phase == Phase::Open { openings(&state.elections) } else { Vec::new() },
+        members: registered.map(|(n, m)| member(state, n, m, reports.get(n), leading, final_lsn)).collect(),
+        openings: if leadership.phase == Phase::Open { openings(state) } else { Vec::new() },
     };
     if let Some(observers) = Observers::of(state, reports) {
         rds::complete(&mut routes, &observers);
@@ -241,6 +247,7 @@ fn member(
     m: &Member,
     report: Option<&(Report, u64)>,
     leading: Option<&LeaderReport>,
+    final_lsn: Option<Lsn>,
 ) -> RouteMember {
     let id = MemberId::new(node.clone(), m.incarnation);
     let leads = state.leadership.phase != Phase::Revoking && state.leadership.leader.as_ref() == Some(&id);
@@ -248,6 +255,13 @@ fn member(
     let server = fresh.and_then(|r| r.server.as_ref());
     let readable = server.filter(|s| s.state == ServerState::Standby && !leads);
     let behind = |end: Lsn| readable.map(|s| end.bytes_past(s.replay));
+    let timeline = state.election().map(|election| election.tli);
+    let has_everything = readable
+        .zip(final_lsn)
+        .is_some_and(|(s, end)| Some(s.lineage.timeline) == timeline && s.replay >= end);
+    let will_stop =
+        state.is_cutting_over() && state.cutover.as_ref().is_some_and(|cutover| cutover.plan.includes(&id));
+    let is_outgoing = !leads && (will_stop || server.is_some_and(|s| state.is_superseded(s)));
     RouteMember {
         name: node.clone(),
         postgres: m.addresses.postgres.clone(),
@@ -259,18 +273,25 @@ fn member(
             Kind::Witness => RouteRole::Witness,
             Kind::WalWitness => RouteRole::WalWitness,
         },
-        streaming: readable.is_some_and(|s| s.streaming == Some(state.leadership.term)),
-        replay_lag_ms: readable.map(|s| s.replay_lag_ms),
+        streaming: has_everything || readable.is_some_and(|s| s.streaming == Some(state.leadership.term)),
+        replay_lag_ms: readable.map(|s| if has_everything { 0 } else { s.replay_lag_ms }),
         lag_bytes: leading.and_then(|l| behind(l.end)),
-        maintenance: m.state != MemberState::Voter || m.leaving || m.reinit || m.maintenance,
+        maintenance: m.state != MemberState::Voter || m.leaving || m.reinit || m.maintenance || is_outgoing,
         unreachable: fresh.is_none(),
     }
 }
 
-fn openings(elections: &[Election]) -> Vec<TermOpening> {
-    let ancestor_terms = ancestor_terms(elections);
+/// The recent terms. Those before a restore are omitted, which makes the outcome of their commits unknown: a restore
+/// discards commits and reuses their transaction IDs, and undoing it brings them back.
+fn openings(state: &ClusterState) -> Vec<TermOpening> {
+    let (elections, ancestor_terms) = (&state.elections, ancestor_terms(state));
+    let restored = state
+        .epochs
+        .iter()
+        .rfind(|epoch| !epoch.plan.purpose.is_upgrade())
+        .map_or(Term(0), |epoch| epoch.term);
     let newest = elections.iter().skip(elections.len().saturating_sub(OPENINGS_MAX));
-    let told = newest.map(|e| TermOpening {
+    let told = newest.filter(|e| e.term >= restored).map(|e| TermOpening {
         term: e.term.0,
         timeline: e.tli.0,
         next_xid: e.opened.map(|o| o.next_xid).filter(|xid| *xid != 0),
@@ -279,14 +300,20 @@ fn openings(elections: &[Election]) -> Vec<TermOpening> {
     told.collect()
 }
 
-/// The latest opened term and all terms whose timelines are its ancestors.
-fn ancestor_terms(elections: &[Election]) -> BTreeSet<Term> {
+/// The latest opened term and all terms whose timelines are its ancestors. An upgraded database starts on timeline 1
+/// again, but continues the timeline on which the old version was shut down.
+fn ancestor_terms(state: &ClusterState) -> BTreeSet<Term> {
+    let elections = &state.elections;
     let mut ancestor_terms = BTreeSet::new();
     let mut next = elections.iter().rev().find(|e| e.opened.is_some());
     while let Some(e) = next {
         ancestor_terms.insert(e.term);
+        let epoch = state.epochs.iter().rfind(|epoch| epoch.term <= e.term);
+        let upgrade = epoch
+            .filter(|epoch| epoch.plan.purpose.is_upgrade() && epoch.base.lineage.timeline == e.parent_tli);
+        let parent = upgrade.map_or(e.parent_tli, |epoch| epoch.previous.lineage.timeline);
         // The term decreases in each iteration, so the loop ends.
-        next = elections.iter().rev().find(|p| p.tli == e.parent_tli && p.term < e.term);
+        next = elections.iter().rev().find(|p| p.tli == parent && p.term < e.term);
     }
     ancestor_terms
 }
