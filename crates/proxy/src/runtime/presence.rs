@@ -53,6 +53,11 @@ async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {
     let mut all = ProxyStatus { listens: addresses.take(1).cloned().collect(), ..ProxyStatus::default() };
     all.listens_read = config.listen_read.first().cloned();
     all.enforces_hba = !config.auth.ignore_cluster_hba;
+    let pools = reactor.pooler.pools();
+    let query_timeouts =
+        pools.iter().filter_map(|pool| pool.timeouts.get().query).chain(config.timeouts.query);
+    let hold = query_timeouts.fold(config.hold.timeout.min(config.timeouts.client_login), Ord::min);
+    all.hold_ms = u64::try_from(hold.as_millis()).ok();
     all.trouble = reactor.pooler.primary_outage();
     (all.follows_settings, all.settings_pending) = (member::is_member(), member::pending());
     let number = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
