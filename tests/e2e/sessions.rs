@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 
+use tokio::net::{TcpListener, TcpStream};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{AsyncMessage, Client, Config, NoTls};
 
@@ -177,12 +178,31 @@ async fn log_in(url: &str, password: &str) -> Result<Client, tokio_postgres::Err
     Ok(client)
 }
 
+/// Opens a replication connection, and runs `sql` once the proxy has fetched the verifier. Returns psql's output.
+async fn replicate_around(port: u16, password: &str, admin: &Client, sql: &str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let target = format!(
+        "host=127.0.0.1 port={} user='Café app' password={password} dbname=postgres replication=database sslmode=disable",
+        listener.local_addr().unwrap().port()
+    );
+    let psql = tokio::process::Command::new("psql").args(["-Xw", &target, "-c", "SELECT 1"]).output();
+    let (mut client, _) = listener.accept().await.unwrap();
+    let mut proxy = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+    let ((mut from_proxy, mut to_proxy), mut first) = (proxy.split(), [0]);
+    tokio::select! {
+        ended = tokio::io::copy(&mut client, &mut to_proxy) => panic!("psql has disconnected: {ended:?}"),
+        _ = from_proxy.peek(&mut first) => admin.batch_execute(sql).await.unwrap(),
+    }
+    let _ = tokio::io::copy_bidirectional(&mut client, &mut proxy).await;
+    format!("{:?}", psql.await.unwrap())
+}
+
 #[test]
 fn only_a_trusted_proxy_keeps_its_clients_through_a_password_change_and_a_switchover() {
     run_test(async {
         let cluster = TestCluster::begin_behind_proxy("password-change").await;
         let standalone = cluster.stage.document().write_url;
-        let (_, member) = add_local_proxy(&cluster, &cluster.standby().await).await;
+        let (port, member) = add_local_proxy(&cluster, &cluster.standby().await).await;
         let admin = client(&standalone).await;
         admin.batch_execute("CREATE ROLE \"Café app\" LOGIN PASSWORD 'a'").await.unwrap();
         let is_relayed = "inet_client_addr() = '127.84.65.78' AND session_user = 'Café app'";
@@ -221,6 +241,10 @@ fn only_a_trusted_proxy_keeps_its_clients_through_a_password_change_and_a_switch
         let error = idle.batch_execute("SELECT 1").await.unwrap_err();
         assert_eq!(error.code(), Some(&SqlState::INVALID_PASSWORD), "{error:?}");
         assert!(is_true(&current, "session_user = 'Café app'").await);
+        let recreate =
+            "ALTER ROLE \"Café app\" RENAME TO second; CREATE USER \"Café app\" REPLICATION PASSWORD 'e'";
+        let answer = replicate_around(port, "d", &admin, recreate).await;
+        assert!(answer.contains("is still the role"), "{answer}");
         end_without_client_errors(cluster).await;
     });
 }

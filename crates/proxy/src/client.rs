@@ -44,6 +44,7 @@ use crate::net::buffered::BufferedSocket;
 use crate::pool::Pool;
 use crate::pool::pooled::PooledServer;
 use crate::pool::waiter::{HeldBytes, Waiter};
+use crate::server::role;
 
 /// The timeout for sending the final error and closing the socket.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -242,7 +243,7 @@ impl Client {
 
     fn attach(&mut self, cx: &mut Context<'_>, mut server: Box<PooledServer>) -> Result<(), SessionEnd> {
         if server.role_since.is_some_and(|since| self.logged_in < since) {
-            return self.report_connect_error(cx, &self.pool.role_replaced());
+            return self.report_connect_error(cx, &role::replaced(&self.pool.key.user));
         }
         let ctx = self.ctx.clone();
         let mut out = ctx.out.borrow_mut();

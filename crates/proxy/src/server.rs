@@ -6,6 +6,7 @@ pub(crate) mod dialer;
 pub(crate) mod login;
 pub(crate) mod rds_iam;
 pub(crate) mod relayed;
+pub(crate) mod role;
 pub(crate) mod tls;
 
 use std::io;

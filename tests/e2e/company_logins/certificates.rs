@@ -1,13 +1,16 @@
 //! Client certificates from the operator's CA, on the ports of a server, its own proxy and a standalone proxy.
 
 use std::fs;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 use crate::harness::{TestCluster, local_sql, run_test, tanist, wait_until};
+
+const WHO: &str = "SELECT 'I am ' || session_user";
 
 struct Company {
     cluster: TestCluster,
@@ -61,13 +64,17 @@ impl Company {
         assert!(output.status.success(), "{output:?}");
     }
 
-    fn answer(&self, port: u16, user: &str, certificate: &str) -> String {
+    fn psql(&self, port: u16, user: &str, certificate: &str) -> Command {
         let files = format!("sslcert={0}.crt sslkey={0}.key", self.ca.join(certificate).display());
         let target =
             format!("host=127.0.0.1 port={port} dbname=postgres user={user} sslmode=require {files}");
-        let output =
-            Command::new("psql").args(["-Xw", &target, "-c", "SELECT 'I am ' || session_user"]).output();
-        format!("{:?}", output.unwrap())
+        let mut command = Command::new("psql");
+        command.args(["-Xw", &target]);
+        command
+    }
+
+    fn answer(&self, port: u16, user: &str, certificate: &str) -> String {
+        format!("{:?}", self.psql(port, user, certificate).args(["-c", WHO]).output().unwrap())
     }
 
     async fn wait_until_answer(&self, user: &str, certificate: &str, expected: &str) {
@@ -151,5 +158,33 @@ fn soak_damaged_or_expired_lists_and_a_revoked_intermediate_ca_admit_nobody_new(
         company.run(&["revoke", "intermediate"]);
         company.wait_until_answer("bob", "bob", "certificate revoked").await;
         assert_eq!(cluster.term().await, term);
+    });
+}
+
+#[test]
+fn relayed_logins_do_not_reach_a_role_that_has_taken_the_name() {
+    run_test(async {
+        let company = Company::begin("company-role").await;
+        let (cluster, node) = (&company.cluster, company.cluster.leader().await);
+        let (admin, port) = (|sql: &str| local_sql(cluster, &node, sql).unwrap(), company.ports[2]);
+        admin("ALTER USER carol REPLICATION");
+        for user in ["carol password=c replication=database", "carol password=c"] {
+            company.wait_until_answer(user, "carol", "I am carol").await;
+        }
+
+        // The pool has a connection, so no server login follows the client's login with a new password.
+        admin("ALTER USER carol PASSWORD 'd'");
+        let mut psql = company.psql(port, "carol password=d", "carol");
+        psql.args(["-c", "SELECT 1", "-f", "-", "-c", WHO]);
+        let mut psql =
+            psql.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        psql.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        admin("ALTER USER carol RENAME TO former; CREATE USER carol PASSWORD 'e'");
+        let terminate =
+            "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = 'former'";
+        wait_until(|| admin(terminate) == "0", "an empty pool").await;
+        let answer = format!("{:?}", psql.wait_with_output().unwrap());
+        assert!(answer.contains("TAN0850"), "{answer}");
+        company.wait_until_answer("carol password=e", "carol", "I am carol").await;
     });
 }

@@ -22,13 +22,13 @@ use crate::net::buffered::BufferedSocket;
 use crate::server::credential::{RulePassword, ServerCheck};
 use crate::server::login::{self, LoginRequest};
 use crate::server::relayed::{self, PASSWORD_CHECKS, RelayError};
+use crate::server::role::ROLE;
 use crate::server::{ConnectError, ServerConnection};
 use crate::topology::routing::RouteRequest;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a check waits for the client's own servers. A standby may lack a new role or rule.
 const STANDBY_DELAY: Duration = Duration::from_secs(3);
-const ROLE: &str = "SELECT usesysid FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid())";
 
 /// These checks do not queue behind those that wait for a directory server.
 static CERTIFICATE_CHECKS: LazyLock<CheckLimits> = LazyLock::new(CheckLimits::default);

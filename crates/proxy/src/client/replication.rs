@@ -107,6 +107,8 @@ async fn connect(
 ) -> Result<Box<PooledServer>, LoginError> {
     let ours = |name: &[u8]| PROXY_PARAMETERS.contains(&name) || name.starts_with(PROTOCOL_OPTION);
     let pairs: Vec<(&[u8], &[u8])> = startup.pairs().filter(|(name, _)| !ours(name)).collect();
+    // While this client waits, the pool may take the credential of another role with the same name.
+    let credential = os::sync::Mutex::new(pool.share.credential.lock().clone());
     let end = Instant::now() + ctx.config.hold.timeout;
     loop {
         let error = match next(ctx, pool) {
@@ -117,7 +119,7 @@ async fn connect(
             Some(address) => {
                 let slot = wait_for_slot(ctx, pool, &address).await?;
                 let login = ctx.pooler.log_in();
-                let opened = open::open_with(&ctx.pooler, pool, address, slot, &pairs).await;
+                let opened = open::open_dedicated(&ctx.pooler, &credential, address, slot, &pairs).await;
                 drop(login);
                 // A logical replication connection accepts SQL, so verify that the server is the primary.
                 let proves =

@@ -13,7 +13,6 @@ use tokio::time::timeout;
 
 use super::{Client, SessionEnd};
 use crate::pool::context::PoolContext;
-use crate::pool::pooled::PoolSlot;
 use crate::pool::{Pool, open};
 
 /// The timeout of the test login. If it expires, the client gets the FATAL error, as it would without a
@@ -68,10 +67,9 @@ async fn keeps_running(ctx: Rc<PoolContext>, pool: Rc<Pool>, address: Rc<str>) -
     if !is_steady() {
         return false;
     }
-    let login = open::open_with(&ctx, &pool, address.clone(), PoolSlot::uncounted(&pool, &address), &[]);
-    let is_down = match timeout(LOGIN_LIMIT, login).await {
+    let is_down = match timeout(LOGIN_LIMIT, open::probe(&ctx, &pool, &address)).await {
         Ok(Err(error)) => error.code == "08006" || error.code.starts_with("57P0"),
-        Ok(Ok(_)) | Err(_) => false,
+        Ok(Ok(())) | Err(_) => false,
     };
     !is_down && is_steady()
 }

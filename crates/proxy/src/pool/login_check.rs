@@ -14,10 +14,10 @@ use tokio::time::{timeout, timeout_at};
 use super::Pool;
 use super::access::{CatalogSnapshot, SessionFingerprint};
 use super::context::PoolContext;
+use super::open::login_request;
 use super::pooled::PooledServer;
 use crate::server::login::unreachable_at;
-use crate::server::relayed::RETRY_IN_POOL;
-use crate::server::{ConnectError, QueryError};
+use crate::server::{ConnectError, QueryError, role};
 
 /// How long one of the pool's own queries may take before its connection is closed.
 const QUERY_LIMIT: Duration = Duration::from_secs(5);
@@ -154,7 +154,8 @@ impl Pool {
         let answer = timeout(ctx.config.timeouts.server_connect, query(server, CATALOGS)).await;
         let rows = answer.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let rows = rows.map_err(|why| unreachable_at(&server.address, &why))?;
-        self.check_role(server, begun, rows.as_ref().and_then(|rows| rows.first()?.get(4)?.clone()))?;
+        let oid = rows.as_ref().and_then(|rows| rows.first()?.get(4)?.clone());
+        role::check(&login_request(ctx, self), server, begun, oid).await?;
         if let Some(rows) = rows {
             let role = rows.first().and_then(|row| row.last()?.clone());
             server.backend.may_release_all = rows.first().and_then(|row| row.get(8)?.as_deref()) == Some("t");
@@ -162,38 +163,6 @@ impl Pool {
             self.record(generation, &server.address, &rows);
         }
         Ok(())
-    }
-
-    /// Records the role's OID after a direct login. A login relayed by an agent is refused unless it reached
-    /// that same role.
-    fn check_role(
-        &self,
-        server: &mut PooledServer,
-        begun: Instant,
-        oid: Option<String>,
-    ) -> Result<(), ConnectError> {
-        let mut credential = self.share.credential.lock();
-        if server.is_relayed && (oid.is_none() || oid != credential.role && !credential.awaits_role()) {
-            return Err(self.role_replaced());
-        }
-        if let Some(oid) = oid {
-            if !server.is_relayed && !credential.confirm_role(&oid, begun) {
-                return Err(ConnectError::transient(RETRY_IN_POOL, "the role was replaced during the login"));
-            }
-            credential.set_role(oid);
-        }
-        server.role_since = credential.role_since;
-        Ok(())
-    }
-
-    /// The error for a client whose user name may now belong to another role.
-    #[cold]
-    pub(crate) fn role_replaced(&self) -> ConnectError {
-        let message = format!(
-            "TAN0850: could not verify that user \"{}\" is still the role that this client logged in as; reconnect",
-            self.key.user
-        );
-        ConnectError::fatal("28P01", message)
     }
 
     /// Handles a server login that failed with a permanent error.

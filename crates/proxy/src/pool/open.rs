@@ -4,16 +4,19 @@ use std::io;
 use std::rc::Rc;
 use std::time::Instant;
 
+use os::sync::Mutex;
 use route::Backend;
 use tokio::time::timeout;
 
 use super::Pool;
 use super::context::PoolContext;
+use super::login_check::query;
 use super::outage::REPORT_AFTER;
 use super::pooled::{PoolSlot, PooledServer};
 use crate::config::target::Target;
+use crate::server::credential::PoolCredential;
 use crate::server::login::{LoginRequest, unreachable_at};
-use crate::server::{ConnectError, ServerConnection, connect_query, relayed};
+use crate::server::{ConnectError, ServerConnection, connect_query, relayed, role};
 
 /// Opens a connection, reads the catalogs, verifies the primary and runs `connect_query`.
 pub async fn open(
@@ -24,7 +27,7 @@ pub async fn open(
 ) -> Result<Box<PooledServer>, ConnectError> {
     let generation = slot.shared.as_ref().map_or(0, |slot| slot.generation);
     let begun = Instant::now();
-    let mut server = open_with(ctx, pool, address.clone(), slot, &[]).await?;
+    let mut server = open_with(ctx, &login_request(ctx, pool), address.clone(), slot, &[]).await?;
     pool.read_catalogs(ctx, generation, begun, &mut server).await?;
     let ready = async {
         if ctx.config.cluster.is_some() && pool.key.target == Target::Primary {
@@ -36,18 +39,48 @@ pub async fn open(
     timeout(ctx.config.timeouts.server_connect, ready).await.map_err(|_| timed_out(&address))?
 }
 
-/// Connects and logs in, sending the given additional startup parameters.
-pub async fn open_with(
+/// Opens a connection for one replication client, with its own `credential` and additional startup parameters.
+pub async fn open_dedicated(
     ctx: &Rc<PoolContext>,
-    pool: &Rc<Pool>,
+    credential: &Mutex<PoolCredential>,
+    address: Rc<str>,
+    slot: PoolSlot,
+    more: &[(&[u8], &[u8])],
+) -> Result<Box<PooledServer>, ConnectError> {
+    let (pool, begun) = (slot.pool.clone(), Instant::now());
+    let request = LoginRequest { credential, ..login_request(ctx, &pool) };
+    let mut server = open_with(ctx, &request, address.clone(), slot, more).await?;
+    // In a direct login, the server itself has checked this client's credential.
+    if server.is_relayed {
+        let answer = timeout(ctx.config.timeouts.server_connect, query(&mut server, role::ROLE)).await;
+        let rows = answer.map_err(|_| timed_out(&address))?.map_err(|why| unreachable_at(&address, &why))?;
+        let oid = rows.and_then(|rows| rows.first()?.first()?.clone());
+        role::check(&request, &mut server, begun, oid).await?;
+    }
+    Ok(server)
+}
+
+/// Logs in and disconnects, to learn whether the server accepts logins.
+pub async fn probe(ctx: &Rc<PoolContext>, pool: &Rc<Pool>, address: &Rc<str>) -> Result<(), ConnectError> {
+    let slot = PoolSlot::uncounted(pool, address);
+    open_with(ctx, &login_request(ctx, pool), address.clone(), slot, &[]).await.map(drop)
+}
+
+pub(super) fn login_request<'a>(ctx: &'a PoolContext, pool: &'a Pool) -> LoginRequest<'a> {
+    let (user, dbname, credential) = (&pool.key.user, &pool.dbname, &pool.share.credential);
+    LoginRequest { dialer: &ctx.dialer, user, dbname, credential }
+}
+
+/// Connects and logs in. The caller must check the role before a client uses the connection.
+pub(super) async fn open_with(
+    ctx: &Rc<PoolContext>,
+    request: &LoginRequest<'_>,
     address: Rc<str>,
     slot: PoolSlot,
     more: &[(&[u8], &[u8])],
 ) -> Result<Box<PooledServer>, ConnectError> {
     let opening = async {
-        let (user, dbname, credential) = (&pool.key.user, &pool.dbname, &pool.share.credential);
-        let request = LoginRequest { dialer: &ctx.dialer, user, dbname, credential };
-        let ((socket, (reported, key)), is_relayed) = relayed::log_in(&request, &address, more).await?;
+        let ((socket, (reported, key)), is_relayed) = relayed::log_in(request, &address, more).await?;
         let term = ctx.routing.borrow().term;
         let backend = Backend::new(term, reported, ctx.config.pool.prepared_max);
         let conn = ServerConnection::new(socket, backend, address.clone(), key, Instant::now());

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use api::hba::HbaRule;
-use wire::scram::Keys;
 use wire::scram::client::Credential;
+use wire::scram::{Keys, Verifier};
 
 /// A secret with which the proxy can log in to a server on behalf of a client.
 #[derive(Clone, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub struct PoolCredential {
     /// The last credential that was replaced or rejected. A client can still authenticate with it while the
     /// cached verifier is stale, so it never qualifies for a login through the agent.
     pub retired: Option<ServerCredential>,
-    /// The OID of the role at the last direct login. A login relayed by an agent must not reach another role
+    /// The OID of the role at the last confirmed login. A login relayed by an agent must not reach another role
     /// of the same name.
     pub role: Option<String>,
     /// Another OID that a direct login has reached, and when it was first seen.
@@ -134,7 +134,7 @@ impl PoolCredential {
         self.unconfirmed_role.get_or_insert_with(|| (oid.to_string(), Instant::now())).1 < begun
     }
 
-    /// Records the OID of the role that a direct login has reached.
+    /// Records the OID of the role that a confirmed login has reached.
     pub fn set_role(&mut self, oid: String) {
         if self.role.as_ref().is_some_and(|former| *former != oid) {
             self.role_since = self.since;
@@ -149,6 +149,15 @@ impl PoolCredential {
 }
 
 impl ServerCredential {
+    #[must_use]
+    pub fn fits(&self, verifier: &Verifier) -> bool {
+        match self {
+            Self::Password(password) => verifier.matches_password(&prepared(password)),
+            Self::Keys(keys) => verifier.fits(keys),
+            Self::Md5(_) => false,
+        }
+    }
+
     #[must_use]
     pub fn for_scram(&self) -> Option<Credential> {
         match self {
