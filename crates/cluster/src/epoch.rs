@@ -27,7 +27,7 @@ pub use upgrade::UpgradePlan;
 pub enum Purpose {
     #[display("upgrade from PostgreSQL {} to {}", _0.from, _0.to)]
     Upgrade(UpgradePlan),
-    #[display("restore to {}", _0.target)]
+    #[display("restore to {}", _0.describe())]
     Restore(RestorePlan),
 }
 
@@ -114,7 +114,7 @@ pub struct Epoch {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CutoverChange {
-    /// Refused unless `term` is still open, so that a delayed duplicate cannot start the operation again.
+    /// Refused unless `term` is still open, and if it duplicates an earlier command.
     Start {
         term: Term,
         plan: Box<CutoverPlan>,
@@ -153,13 +153,16 @@ pub enum CutoverUpdate {
 }
 
 /// What a member does to its own data directory in a cutover. Each task may be repeated, also after a crash.
+///
+/// A restarted agent may act on a state from before its own `Staged` update. Once the new directory is completely
+/// staged, `Freeze`, `Convert` and `Receive` therefore succeed without touching it. `Install` and `Thaw` do nothing
+/// unless the directory is frozen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CutoverTask {
     /// Archive the remaining WAL of the stopped primary, so that a restore can be undone.
     Archive,
     /// Stop the server, and set `ServerReport::frozen` durably. In an upgrade, this fails unless the directory was
-    /// shut down at the old primary's last checkpoint. In a restore, it fails unless the new directory is staged. It
-    /// succeeds without these checks if `Install` was interrupted.
+    /// shut down at the old primary's last checkpoint. In a restore, it fails unless the new directory is staged.
     Freeze,
     /// Stage the new directory with `pg_upgrade`. This fails if an earlier attempt was interrupted.
     Convert,

@@ -83,6 +83,13 @@ mutants! {
     EndUnwaited "end-unwaited" "A rule is dropped before its leases have expired.",
     RebornTrusted "reborn-trusted" "A member with a new disk keeps its incarnation.",
     RestoredTrusted "restored-trusted" "The position of WAL that may be an older copy counts like any other.",
+    EpochUnstaged "epoch-unstaged" "An epoch begins as soon as the source has staged its directory.",
+    EpochKeepsVoters "epoch-keeps-voters" "Members that staged nothing remain voters in a new epoch.",
+    EpochWeakensRule "epoch-weakens-rule" "The first rule of an epoch requires at most one acknowledgment.",
+    EpochUnpromised "epoch-unpromised" "A member enters an epoch without promising its first term.",
+    CutoverOutlivesTerm "cutover-outlives-term" "A new term does not roll a cutover back.",
+    FormerIsForeign "former-is-foreign" "A directory from before an upgrade counts as another cluster's.",
+    InstallAbandoned "install-abandoned" "A staged directory is given up although it may be the only one.",
 }
 
 #[cfg(feature = "mutants")]

@@ -338,6 +338,10 @@ impl Controller {
             self.local.progress = None;
         }
         self.local.on_action_ended(now, action, outcome);
+        // Every upgraded database starts on timeline 1, so the history alone does not always reveal the epoch.
+        if let (Some(reply), Some(server)) = (&mut self.local.recruited, &self.local.server) {
+            reply.position.take_if(|_| self.state.is_superseded(server));
+        }
     }
 
     /// Turns a decision into effects, omitting the action or command if one is already in progress.

@@ -19,10 +19,11 @@ use core::time::Duration;
 
 use cluster::command::{Change, Kind, MemberState};
 use cluster::epoch::{Cutover, CutoverChange, CutoverTask, CutoverUpdate, Epoch, ShutdownPoint};
+use cluster::mutant::{Mutant, on};
 use cluster::operation::Step;
 use cluster::report::{ServerReport, ServerState};
 use cluster::state::Phase;
-use cluster::{Action, MemberId};
+use cluster::{Action, MemberId, Term};
 
 use crate::election::switchover;
 use crate::state::{ClusterSnapshot, View, retry};
@@ -31,11 +32,15 @@ use crate::verdict::{Decision, WaitReason};
 /// How long the operation waits for an unreachable or lagging participant while the cluster still serves.
 const READY_LIMIT: Duration = Duration::from_secs(60);
 /// After this many failed tasks, a member gives up on the staged directory and is rebuilt.
-const FAILURES_MAX: u32 = 3;
+const FAILURES_MAX: u32 = 6;
+/// Replaces `FAILURES_MAX` until `Freeze` has succeeded. Its usual fault, missing WAL, is permanent.
+const FREEZE_FAILURES_MAX: u32 = 3;
+/// How long the other members leave the opening of an epoch to participants that are reachable.
+const DEFERRAL_LIMIT: Duration = Duration::from_secs(30);
 
 /// Chooses the standbys that stage the new directory together with the primary. They are as few as can acknowledge a
-/// commit, so that the others keep serving reads. If commits wait for none, one of several is chosen anyway, which
-/// can then replace a source that fails.
+/// commit, so that the others keep serving reads. If commits wait for none, one is chosen anyway, because only
+/// a partner can replace a source that fails.
 #[must_use]
 pub fn partners(snapshot: ClusterSnapshot<'_>) -> BTreeSet<MemberId> {
     let state = snapshot.state;
@@ -51,7 +56,7 @@ pub fn partners(snapshot: ClusterSnapshot<'_>) -> BTreeSet<MemberId> {
         .filter(|(id, m)| *id != active.leader && (m.tags.upstream.is_none() || active.rule.names(id)))
         .collect();
     able.sort_by_key(|(id, m)| core::cmp::Reverse((active.rule.names(id), m.leads(), m.tags.priority)));
-    let count = (active.rule.acks() as usize).max(usize::from(able.len() > 1));
+    let count = (active.rule.acks() as usize).max(1);
     able.into_iter().take(count).map(|(id, _)| id).collect()
 }
 
@@ -71,17 +76,24 @@ pub(crate) fn shut_down(view: &View<'_>) -> Option<Decision> {
 /// On a running primary: rolls back an operation that cannot proceed.
 pub(crate) fn overdue(view: &View<'_>) -> Option<Change> {
     let cutover = view.state.cutover.as_deref()?;
-    let is_stopping = matches!(view.running, Some(Action::Prepare { .. } | Action::HandOver { .. }));
+    let is_stopping = matches!(
+        view.running,
+        Some(Action::Checkpoint { .. } | Action::Prepare { .. } | Action::HandOver { .. })
+    );
     let is_late = view.state.is_cutting_over()
         && !is_stopping
-        && view.now.since(view.me.cutover.step_since) >= READY_LIMIT;
+        && view.now.since(view.me.cutover.step_since.max(view.timers.phase_since)) >= READY_LIMIT;
     let why = if cutover.plan.purpose.is_upgrade() && view.my_id().as_ref() != Some(&cutover.plan.source) {
         "another member became the primary".into()
     } else {
         let failure =
             || ["prepare", "hand-over"].iter().find_map(|kind| Some(view.me.failures.get(kind)?.why.clone()));
-        lost_participant(view, cutover, READY_LIMIT)
-            .or_else(|| obstacle(view, cutover).or_else(failure).filter(|_| is_late))?
+        let cause = || {
+            obstacle(view, cutover)
+                .or_else(failure)
+                .unwrap_or_else(|| "the primary was not ready to shut down in time".into())
+        };
+        lost_participant(view, cutover, READY_LIMIT).or_else(|| is_late.then(cause))?
     };
     Some(update(cutover.id, CutoverUpdate::RollBack { why }))
 }
@@ -100,8 +112,7 @@ fn obstacle(view: &View<'_>, cutover: &Cutover) -> Option<String> {
 /// Describes a participant that is being rebuilt or removed, or has been silent for `limit`.
 fn lost_participant(view: &View<'_>, cutover: &Cutover, limit: Duration) -> Option<String> {
     cutover.plan.participants().filter(|member| member.node != view.me.node).find_map(|member| {
-        let heard = view.peers.get(&member.node).map_or(view.me.cutover.step_since, |peer| peer.at);
-        if view.now.since(heard) >= limit {
+        if silence(view, member) >= limit {
             return Some(format!("{} became unreachable", member.node));
         }
         // A former primary is rewound after a failover, which need not end a long restore.
@@ -110,10 +121,18 @@ fn lost_participant(view: &View<'_>, cutover: &Cutover, limit: Duration) -> Opti
     })
 }
 
+/// The time since the last report from `member`, or else since this agent started.
+fn silence(view: &View<'_>, member: &MemberId) -> Duration {
+    let heard = view.peers.get(&member.node).map(|peer| peer.at).or(view.timers.ends.began);
+    view.now.since(heard.unwrap_or(view.now))
+}
+
 /// How long the other members leave the term to a primary that has resigned, if it did so for a cutover.
 pub(crate) fn pause_limit(view: &View<'_>) -> Option<Duration> {
-    let cutover = view.state.cutover.as_deref().filter(|_| view.state.is_cutting_over())?;
+    let cutover = view.state.cutover.as_deref()?;
+    // The primary's report can arrive before the state that made it shut down.
     view.fresh(view.other_leader()?, view.timing().patience_ms)
+        .filter(|report| view.state.is_cutting_over() || report.revision_seen > view.state.revision)
         .filter(|report| report.promises.resigned_clean)?;
     Some(Duration::from_millis(cutover.plan.pause_limit_ms).saturating_add(switchover::TAKE_OVER_LIMIT))
 }
@@ -124,15 +143,16 @@ pub(crate) fn decide(view: &View<'_>) -> Option<Decision> {
     if matches!(view.running, Some(Action::Cutover { task: CutoverTask::Install | CutoverTask::Thaw, .. })) {
         return Some(Decision::default());
     }
-    // A restarted agent may see a state from before the cutover started or ended.
-    let is_outdated =
-        view.me.promises.promise > view.term() || server.frozen.is_some_and(|id| id > view.state.revision);
+    // A restarted agent may see a state from before the cutover started or ended. Revisions are compared only within
+    // a term, because `force-new-store` can set them back.
+    let frozen = frozen_for(view);
+    let is_outdated = (view.me.promises.promise, frozen.unwrap_or(0)) > (view.term(), view.state.revision);
     let is_staging = view.state.cutover_step() == Some(Step::Stage);
-    if is_outdated && (server.frozen.is_some() || is_staging) {
+    if is_outdated && (frozen.is_some() || is_staging) {
         return Some(Decision::wait(WaitReason::NewerState));
     }
     let (cutover, epoch) = (view.state.cutover.as_deref(), view.state.epoch());
-    match (server.frozen, cutover, epoch) {
+    match (frozen, cutover, epoch) {
         (Some(id), _, Some(epoch)) if id == epoch.id => enter_epoch(view, epoch, &me, server),
         (Some(id), _, _) if cutover.is_none_or(|cutover| cutover.id != id) => {
             Some(perform(view, id, CutoverTask::Thaw))
@@ -146,6 +166,14 @@ pub(crate) fn decide(view: &View<'_>) -> Option<Decision> {
             report_shutdown(view, cutover)
         }
         _ => None,
+    }
+}
+
+/// The cutover for which the local directory is reserved, or may have been since the last probe.
+fn frozen_for(view: &View<'_>) -> Option<u64> {
+    match view.running {
+        Some(Action::Cutover { id, task: CutoverTask::Freeze }) => Some(*id),
+        _ => view.server()?.frozen,
     }
 }
 
@@ -179,7 +207,9 @@ fn stage(view: &View<'_>, cutover: &Cutover, me: &MemberId) -> Decision {
     let (id, plan, done) = (cutover.id, &cutover.plan, view.me.cutover.of(cutover.id));
     if !plan.includes(me) || cutover.ready.contains(me) {
         Decision::wait(WaitReason::Cutover)
-    } else if !done.has_frozen {
+    } else if view.me.promises.promise < view.term() {
+        promise(view.term())
+    } else if !done.has_frozen || frozen_for(view).is_none() {
         perform(view, id, CutoverTask::Freeze)
     } else if done.has_staged || !plan.purpose.is_upgrade() {
         Decision::ask(update(id, CutoverUpdate::Staged { member: me.clone(), base: done.base }))
@@ -202,14 +232,16 @@ fn is_superseded(view: &View<'_>, epoch: &Epoch, server: &ServerReport) -> bool 
 
 /// Replaces a directory of an earlier epoch. Returns `None` once it is stopped and must be rewound or re-cloned.
 fn enter_epoch(view: &View<'_>, epoch: &Epoch, me: &MemberId, server: &ServerReport) -> Option<Decision> {
-    if view.me.promises.promise < epoch.term {
+    if view.me.promises.promise < epoch.term && !on(Mutant::EpochUnpromised) {
         // After a restart, this promise shows that a state from before the epoch is outdated.
-        return Some(Decision { promise: Some(epoch.term), ..Decision::default() });
+        return Some(promise(epoch.term));
     }
-    let (id, done, is_frozen) = (epoch.id, view.me.cutover.of(epoch.id), server.frozen.is_some());
+    let (id, done, is_frozen) = (epoch.id, view.me.cutover.of(epoch.id), frozen_for(view).is_some());
     let record = view.my_member()?;
-    let may_try = done.failures < FAILURES_MAX && !record.reinit;
-    if is_frozen && may_try && (epoch.plan.includes(me) || done.has_staged) {
+    let may_try = done.failures < if done.has_frozen { FAILURES_MAX } else { FREEZE_FAILURES_MAX };
+    // Until another member runs as the primary, the staged directory may be the only copy of the database.
+    let is_dispensable = view.leader_is_up() || on(Mutant::InstallAbandoned);
+    if is_frozen && (may_try || !is_dispensable) && (epoch.plan.includes(me) || done.has_staged) {
         return Some(perform(view, id, CutoverTask::Install));
     }
     if view.i_lead() && !is_frozen {
@@ -217,17 +249,18 @@ fn enter_epoch(view: &View<'_>, epoch: &Epoch, me: &MemberId, server: &ServerRep
         let term = view.term();
         return (view.me.promises.resigned < term).then(|| Decision::act(view, Action::Fence { term }));
     }
-    let holder = epoch
-        .plan
-        .participants()
-        .find(|member| *member != me && view.fresh(member, view.timing().patience_ms).is_some());
     let can_link = epoch.plan.purpose.is_upgrade()
         && may_try
         && record.state == MemberState::Clone
+        && !record.reinit
         && !epoch.plan.includes(me)
         && (is_frozen || server.sysid == epoch.previous.sysid);
+    // Each failure moves on to the next participant.
+    let holders = epoch.plan.participants().filter(|member| is_available(view, member));
+    let holder =
+        holders.collect::<Vec<_>>().into_iter().cycle().nth(done.failures.min(FAILURES_MAX) as usize);
     Some(match holder.filter(|_| can_link) {
-        Some(_) if !done.has_frozen => perform(view, id, CutoverTask::Freeze),
+        Some(_) if !done.has_frozen || !is_frozen => perform(view, id, CutoverTask::Freeze),
         None if is_frozen => perform(view, id, CutoverTask::Thaw),
         None if server.state != ServerState::Down => Decision::act(view, Action::Stop),
         _ if defers_to_participants(view, epoch, me) => {
@@ -238,12 +271,23 @@ fn enter_epoch(view: &View<'_>, epoch: &Epoch, me: &MemberId, server: &ServerRep
     })
 }
 
+/// Whether a participant is reachable and has kept its data.
+fn is_available(view: &View<'_>, member: &MemberId) -> bool {
+    view.state.member(member).is_some_and(|m| m.state == MemberState::Voter)
+        && silence(view, member) < view.failure_timeout()
+}
+
 /// Whether to wait until the epoch's first term opens. This member's work would prolong the pause, and a rewind is
 /// possible only in an open term.
 fn defers_to_participants(view: &View<'_>, epoch: &Epoch, me: &MemberId) -> bool {
     (view.term(), view.phase()) == (epoch.term, Phase::Elected)
         && !view.state.is_in_rules(me)
-        && view.now.since(view.timers.phase_since) < view.term_limit()
+        && epoch.plan.participants().all(|member| is_available(view, member))
+        && view.now.since(view.timers.phase_since) < DEFERRAL_LIMIT
+}
+
+fn promise(term: Term) -> Decision {
+    Decision { promise: Some(term), ..Decision::default() }
 }
 
 fn perform(view: &View<'_>, id: u64, task: CutoverTask) -> Decision {

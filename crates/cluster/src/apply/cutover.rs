@@ -14,7 +14,9 @@ use crate::command::{Change, Command};
 use crate::epoch::{Cutover, CutoverChange, CutoverPlan, CutoverUpdate, Epoch, ShutdownPoint};
 use crate::history::reason::Reason;
 use crate::member::{Member, MemberState};
+use crate::mutant::{Mutant, on};
 use crate::operation::{Operation, OperationChange, OperationKind, Outcome, Step};
+use crate::policy::Durability;
 use crate::protocol::election::{Election, Phase, Trigger};
 use crate::protocol::lineage::TIMELINE_STRIDE;
 use crate::protocol::sync_rule::SyncRule;
@@ -41,7 +43,7 @@ pub(super) fn admit(s: &ClusterState, change: &Change) -> Result<()> {
 
 /// Follows a change of the term or phase, whichever command caused it.
 pub(super) fn follow_leadership(s: &mut ClusterState, c: &Command, before: Term) {
-    if s.leadership.term != before && s.is_cutting_over() {
+    if s.leadership.term != before && s.is_cutting_over() && !on(Mutant::CutoverOutlivesTerm) {
         s.roll_back_cutover(c.at_ms, &c.by, "the primary failed, or a failover was requested");
     }
     if s.leadership.phase == Phase::Open && s.cutover_step() == Some(Step::Start) {
@@ -63,7 +65,7 @@ pub(super) fn change(s: &mut ClusterState, c: &Command, change: &CutoverChange) 
         }
         (CutoverUpdate::Stopped { term, at }, Step::Stop) => stopped(s, c, *term, at)?,
         (CutoverUpdate::Staged { member, base }, Step::Stage) => {
-            if mark_ready(s, member, base.as_ref())? {
+            if mark_ready(s, member, base.as_ref())? || (on(Mutant::EpochUnstaged) && base.is_some()) {
                 match next_epoch(s, c) {
                     Ok((epoch, rule)) => begin_epoch(s, c, epoch, rule),
                     Err(why) => s.roll_back_cutover(c.at_ms, &c.by, &why.to_string()),
@@ -114,7 +116,21 @@ fn check_participants(s: &ClusterState, plan: &CutoverPlan) -> Result<()> {
     plan.participants().try_for_each(|member| {
         s.member(member).ok_or_else(|| CommandRefusal::StaleIncarnation(member.clone()))?;
         check_eligible(s, &member.node, true)
-    })
+    })?;
+    // The other members' data stops counting, and only a restored database is also in the backup repository.
+    let copies = s.members.values().filter(|m| m.is_data_voter() && m.tags.delay_s == 0).count();
+    let required = (acks_in_force(s) as usize).min(copies.saturating_sub(1));
+    if plan.purpose.is_upgrade() && plan.partners.len() < required {
+        let why = "too few standbys are streaming to keep the required copies of the upgraded database";
+        return Err(CommandRefusal::NoCandidate(why.into()));
+    }
+    Ok(())
+}
+
+/// The most acknowledgments that an active rule requires. The newest rule can be weaker, because a primary that is
+/// shutting down sees its standbys disconnect.
+fn acks_in_force(s: &ClusterState) -> u32 {
+    s.rules.iter().map(|active| active.rule.acks()).max().unwrap_or(0)
 }
 
 fn start(s: &mut ClusterState, c: &Command, term: Term, plan: &CutoverPlan) -> Result<()> {
@@ -128,6 +144,11 @@ fn start(s: &mut ClusterState, c: &Command, term: Term, plan: &CutoverPlan) -> R
         return Err(CommandRefusal::NotLeader(term));
     }
     check_participants(s, plan)?;
+    // A cancellation leaves the term open, so the term alone does not identify a delayed duplicate.
+    let started = Reason::Operation(kind, None);
+    if s.history.iter().any(|e| (e.term, e.at_ms, &e.by) == (term, c.at_ms, &c.by) && e.reason == started) {
+        return Err(CommandRefusal::NothingToDo("the request was already applied".into()));
+    }
     let (timeline, ready) = (Timeline(s.tli_next), BTreeSet::new());
     if !plan.purpose.is_upgrade() {
         s.tli_next = s.tli_next.saturating_add(TIMELINE_STRIDE);
@@ -135,7 +156,7 @@ fn start(s: &mut ClusterState, c: &Command, term: Term, plan: &CutoverPlan) -> R
     s.cutover =
         Some(Box::new(Cutover { id, plan: plan.clone(), timeline, ready, base: None, previous: None }));
     s.operations.insert(kind, Operation { step: Step::Prepare, ..Operation::new(kind, id, c.by.clone()) });
-    s.note(c, Reason::Operation(kind, None));
+    s.note(c, started);
     Ok(())
 }
 
@@ -199,7 +220,7 @@ fn next_epoch(s: &ClusterState, c: &Command) -> Result<(Epoch, SyncRule)> {
     Ok((Epoch { id, term: s.leadership.term.next(), at_ms: c.at_ms, plan, base, previous }, rule))
 }
 
-/// A rule that requires as many acknowledgments as the last one. If the partners are too few, it also names the
+/// A rule that requires no fewer acknowledgments than before. If the partners are too few, it also names the
 /// members of the last rule, and the term opens only when enough of them have been rebuilt.
 fn first_rule(s: &ClusterState, plan: &CutoverPlan) -> Result<SyncRule> {
     let last = s.newest_rule().ok_or_else(step_ended)?;
@@ -210,10 +231,16 @@ fn first_rule(s: &ClusterState, plan: &CutoverPlan) -> Result<SyncRule> {
             && s.zone_allows(&plan.source.node, &member.node)
     };
     let mut standbys: BTreeSet<MemberId> = plan.partners.iter().filter(counts).cloned().collect();
-    if standbys.len() < last.rule.acks() as usize {
+    let available = u32::try_from(standbys.len()).unwrap_or(u32::MAX);
+    let acks = acks_in_force(s).max(s.settings.acks.min(available));
+    let acks = if on(Mutant::EpochWeakensRule) { acks.min(1) } else { acks };
+    if acks == 0 || s.settings.durability == Durability::Async {
+        return Ok(SyncRule::leader_only());
+    }
+    if available < acks {
         standbys.extend(s.needed().filter(counts).cloned());
     }
-    SyncRule::new(standbys, last.rule.acks())
+    SyncRule::new(standbys, acks)
         .map_err(|why| CommandRefusal::BadRule { rule: last.rule.clone(), why: why.to_string().into() })
 }
 
@@ -223,7 +250,11 @@ fn begin_epoch(s: &mut ClusterState, c: &Command, epoch: Epoch, rule: SyncRule) 
     let (term, leader) = (epoch.term, epoch.plan.source.clone());
     for (node, member) in &mut s.members {
         let has_staged = epoch.plan.participants().any(|participant| participant.node == *node);
-        if member.kind.keeps_wal() && member.state.may_acknowledge() && !has_staged {
+        if member.kind.keeps_wal()
+            && member.state.may_acknowledge()
+            && !has_staged
+            && !on(Mutant::EpochKeepsVoters)
+        {
             member.state = MemberState::Clone;
         }
     }
@@ -258,6 +289,7 @@ fn begin_epoch(s: &mut ClusterState, c: &Command, epoch: Epoch, rule: SyncRule) 
     s.note(c, Reason::EpochBegan(Box::new(epoch.plan.purpose.clone())));
     let evidence = epoch.plan.participants().map(|member| member.node.clone()).collect();
     s.note(c, Reason::Elected { leader: leader.node, position: base, evidence, rule, planned: true });
+    super::backup::follow_epoch(s, epoch.plan.purpose.is_upgrade());
     s.epochs.push(epoch);
     s.cutover = None;
     advance(s, Step::Start);

@@ -1,6 +1,7 @@
 //! Questions about the current epoch and a cutover in progress.
 
 use crate::epoch::{Epoch, Purpose, UpgradePlan};
+use crate::mutant::{Mutant, on};
 use crate::operation::{Operation, Step};
 use crate::report::{ServerReport, ServerState};
 use crate::state::ClusterState;
@@ -44,7 +45,9 @@ impl ClusterState {
     /// Whether this cluster had the system identifier `sysid` before a major upgrade.
     #[must_use]
     pub fn is_former_sysid(&self, sysid: u64) -> bool {
-        sysid != self.sysid && self.epochs.iter().any(|epoch| epoch.previous.sysid == sysid)
+        sysid != self.sysid
+            && self.epochs.iter().any(|epoch| epoch.previous.sysid == sysid)
+            && !on(Mutant::FormerIsForeign)
     }
 
     /// Whether a data directory belongs to an earlier epoch, and cannot reach the current one by replaying WAL.

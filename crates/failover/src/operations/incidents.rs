@@ -163,7 +163,11 @@ fn faulty(why: impl ToString) -> SubjectHealth {
 /// The health of each incident subject that `me` is responsible for and can assess.
 fn findings(me: &NodeId, seen: IncidentInput<'_>) -> BTreeMap<IncidentSubject, SubjectHealth> {
     let state = seen.snapshot.state;
-    if state.level < INCIDENT_LEVEL || state.leadership.phase != Phase::Open || state.rds.is_some() {
+    if state.level < INCIDENT_LEVEL
+        || state.leadership.phase != Phase::Open
+        || state.rds.is_some()
+        || state.is_cutting_over()
+    {
         return BTreeMap::new();
     }
     if !state.is_led_by(me) {

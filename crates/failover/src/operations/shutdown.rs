@@ -88,7 +88,8 @@ impl Shutdown {
         if self.led.replace(leadership.term) != Some(leadership.term) {
             self.tried.clear();
         }
-        if resigned {
+        // No switchover is accepted while the primary is stopping for a cutover.
+        if resigned || snapshot.state.is_cutting_over() {
             return wait(snapshot, me, idle < TAKEOVER_STALL);
         }
         let Some(target) = due else { return self.begin(snapshot, me, idle) };

@@ -17,7 +17,7 @@ pub struct CutoverProgress {
     pub base: Option<ShutdownPoint>,
     pub failures: u32,
     pub error: Option<String>,
-    /// When this agent first saw the operation's current step.
+    /// When this agent first saw the operation's current step, or last completed a checkpoint.
     pub step_since: Time,
 }
 

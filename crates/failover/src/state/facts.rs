@@ -330,8 +330,8 @@ impl LocalState {
             ) => {
                 self.proof = Some(SyncProof { term, rule_number, lsn });
             }
-            (Action::Checkpoint { term }, _) => self.checkpointed = term,
-            (Action::Prepare { term }, _) => self.prepared = term,
+            (Action::Checkpoint { term }, _) => (self.checkpointed, self.cutover.step_since) = (term, now),
+            (Action::Prepare { term }, _) => (self.prepared, self.cutover.step_since) = (term, now),
             (Action::Restart { term, .. }, _) => self.took_turn = term,
             (Action::Follow { term, leader, restart }, _) => {
                 self.restarted = if restart { term } else { self.restarted };

@@ -60,7 +60,8 @@ impl OwnWal {
     /// Expects replaced files after a cutover. That does not verify the WAL, because the staged directory could itself
     /// come from a disk snapshot.
     pub(crate) fn on_replaced(&mut self) {
-        self.rebuilt = true;
+        // The result of the first check must not be skipped.
+        self.rebuilt = self.trust.is_some();
     }
 
     /// Marks the WAL as verified after a rebuild. That is safe because elections ignore the member's position
