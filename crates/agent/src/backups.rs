@@ -1,14 +1,18 @@
 //! Backups and restore tests. `failover::backup` decides, and the crate `backup` drives pgBackRest.
 //!
-//! All work runs on a thread of its own, and no action waits for it. `server` derives what PostgreSQL and the
+//! All work runs on a thread of its own, and no failover waits for it. `server` derives what PostgreSQL and the
 //! actions need. `periodic`, `backlog` and `jobs` are the tasks, and `calls` answers other agents. They use
-//! `restore_test`, `retention` and `proposal`, and share `service`.
+//! `restore_test`, `retention` and `proposal`, and share `service`. `epoch`, `restore_plan` and `restore_stage` serve
+//! major upgrades and restores in place.
 
 pub(crate) mod backlog;
 pub(crate) mod calls;
+pub(crate) mod epoch;
 mod jobs;
 mod periodic;
 mod proposal;
+pub(crate) mod restore_plan;
+pub(crate) mod restore_stage;
 mod restore_test;
 mod retention;
 pub(crate) mod server;

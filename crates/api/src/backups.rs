@@ -15,8 +15,11 @@ pub struct BackupList {
     pub stanza: String,
     /// The timeline that a restore follows.
     pub timeline: u32,
-    /// All completed backups.
+    /// The completed backups of the current major version.
     pub backups: Vec<BackupEntry>,
+    /// The backups from before a major upgrade, which can be restored into a new cluster.
+    #[serde(default)]
+    pub earlier_backups: Vec<EarlierBackup>,
     /// The periods that can be restored.
     pub windows: Vec<RestoreWindow>,
     /// The places where archived WAL is missing or damaged.
@@ -36,7 +39,7 @@ pub struct BackupEntry {
     pub label: String,
     /// True for a full backup, false for one that depends on another.
     pub full: bool,
-    /// `usable`, `abandoned` (it contains WAL that a failover discarded), `missing-wal`, `damaged` (in the
+    /// `usable`, `abandoned` (it contains WAL that a failover or a restore discarded), `missing-wal`, `damaged` (in the
     /// repository) or `checksum-errors` (in the database).
     pub status: String,
     /// Whether it records only the changes since the previous backup.
@@ -61,6 +64,54 @@ pub struct BackupEntry {
     pub repository_bytes: u64,
     /// ID of the run that took it; null if Tanist did not take it.
     pub run: Option<u64>,
+}
+
+/// A backup of an earlier major version.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EarlierBackup {
+    /// Name of the backup in pgBackRest.
+    pub label: String,
+    /// The major version of PostgreSQL that restores it.
+    pub postgres_major: u32,
+    /// End time, in Unix milliseconds.
+    pub stopped_ms: u64,
+    /// Whether it is exempt from expiry.
+    pub held: bool,
+}
+
+/// Request body of `POST /v1/restore`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct RestoreBody {
+    /// Where to stop: a time with a time zone, an LSN, a backup label or a restore point.
+    pub to: Option<String>,
+    /// Return to the state that the last restore in place replaced. Excludes `to` and `timeline`.
+    pub undo: bool,
+    /// Label of the backup to start from; chosen for the target if null.
+    pub backup: Option<String>,
+    /// Timeline to recover along; if null, the current one, or the one that was current at a target time.
+    pub timeline: Option<u32>,
+    /// Make the checks and return the plan, without restoring.
+    pub dry_run: bool,
+}
+
+/// The plan of a restore in place.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RestoreSummary {
+    /// Where recovery stops.
+    pub target: String,
+    /// Label of the backup from which recovery starts.
+    pub backup: String,
+    /// The timeline that recovery follows.
+    pub timeline: u32,
+    /// Size of the restored backup.
+    pub database_bytes: u64,
+    /// The members that store the restored copy beside their data. The others are rewound.
+    pub members: Vec<NodeId>,
+    /// What is discarded or affected, in sentences.
+    pub notices: Vec<String>,
+    /// ID of the `restore-in-place` operation; null in a dry run.
+    pub operation: Option<u64>,
 }
 
 /// A period with a usable backup at its start and continuous WAL.
@@ -170,6 +221,18 @@ impl BackupList {
             broken_chain: coverage.broken_chain(),
             ..Self::default()
         }
+    }
+
+    /// Adds the backups of earlier major versions.
+    #[must_use]
+    pub fn with_earlier(self, backups: Vec<(u32, Backup)>) -> Self {
+        let entry = |(postgres_major, Backup { label, stopped_ms, is_held: held, .. })| EarlierBackup {
+            label,
+            postgres_major,
+            stopped_ms,
+            held,
+        };
+        Self { earlier_backups: backups.into_iter().map(entry).collect(), ..self }
     }
 
     /// Adds the times of the next runs.

@@ -6,7 +6,7 @@ mod info;
 mod listing;
 
 use cluster::{Lineage, Lsn, Timeline};
-use failover::backup::{Backup, Catalog};
+use failover::backup::{Backup, Catalog, Target};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use wal::history;
 use wal::segment::Segment;
@@ -46,6 +46,7 @@ impl Pgbackrest {
         let mut catalog = Catalog {
             segment_bytes: segment_bytes.into(),
             backups: info.backups(database),
+            earlier: info.earlier_backups(),
             ..Catalog::default()
         };
         catalog.mark_backups(&damage);
@@ -89,6 +90,19 @@ impl Pgbackrest {
     /// The major version of PostgreSQL since the last upgrade; `None` if the stanza is empty.
     pub async fn newest_major(&self) -> Result<Option<u32>> {
         Ok(self.info(&[]).await?.database(None).and_then(|database| database.version.parse().ok()))
+    }
+
+    /// The major version of the backup `label`, or else the one that `target` needs, if that is not the newest.
+    pub async fn earlier_major(&self, target: &Target, label: Option<&str>) -> Result<Option<u32>> {
+        let current = self.backups().await?;
+        let fits = |backup: &Backup| match (target, label) {
+            (Target::Backup(label), _) => backup.label == *label,
+            (_, Some(label)) => backup.label == label,
+            (Target::Time(time), None) => backup.started_ms <= time.as_ms(),
+            (Target::Latest | Target::Lsn(_) | Target::Name(_), None) => false,
+        };
+        let earlier = self.info(&[]).await?.earlier_backups().into_iter().rfind(|(_, backup)| fits(backup));
+        Ok(earlier.filter(|_| !current.iter().any(fits)).map(|(major, _)| major))
     }
 
     /// The tablespaces of the backup `label`, from its manifest.

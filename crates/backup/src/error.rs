@@ -105,6 +105,12 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether the stanza refused a WAL segment because it belongs to the database with identifier `sysid`.
+    #[must_use]
+    pub fn refuses_wal_of(&self, sysid: u64) -> bool {
+        matches!(self, Self::Repository(why) if why.contains(&format!("system-id {sysid} do not match stanza")))
+    }
+
     /// Whether a restore that failed in this way can continue once the cause is removed.
     #[must_use]
     pub fn is_temporary(&self) -> bool {

@@ -6,7 +6,7 @@
 //!
 //! | Layer | Job |
 //! |---|---|
-//! | `verify`, `integrity` | The marker and the restore test; verifying the repository's files |
+//! | `verify`, `in_place`, `integrity` | The marker and the restore test; a restore beside a running member; verifying the repository's files |
 //! | `take`, `expire`, `restore`, `recovery` | Backups; retention; restoring files; the private server |
 //! | `check`, `catalog` | Whether a repository can be used; what it holds |
 //! | `config`, `pgbackrest`, `process` | Configuration, command lines, child processes |
@@ -17,6 +17,7 @@ mod check;
 mod config;
 mod error;
 mod expire;
+mod in_place;
 mod integrity;
 mod pgbackrest;
 mod process;
@@ -28,6 +29,7 @@ mod verify;
 pub use catalog::{Scope, Tablespace};
 pub use config::key_fingerprint;
 pub use error::{Error, Result};
+pub use in_place::{InPlace, require_room_beside};
 pub use pgbackrest::{Pgbackrest, Report, WARNING};
 pub use recovery::{Purpose, Reached, Recovery};
 pub use verify::{remove_scratch, write_marker};

@@ -8,6 +8,7 @@
 mod dropped;
 mod files;
 mod log;
+mod reset;
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
@@ -24,7 +25,7 @@ use postgres::blocking::off_loop;
 use postgres::command::watchdog::{STALL_LIMIT, Watchdog};
 use postgres::command::watched::progress;
 use postgres::sql::{self, SqlConnection};
-use postgres::{NodeDir, Programs};
+use postgres::{NodeDir, Programs, Secrets};
 use tokio::process::Child;
 use tokio::time::sleep;
 
@@ -143,6 +144,12 @@ impl Recovery {
                 connected => return Ok(connected?),
             }
         }
+    }
+
+    /// Replaces the passwords of Tanist's roles and optionally of the `superuser`, removes link roles and disables
+    /// subscriptions, in one transaction. Returns notices for the operator. Safe to call again.
+    pub async fn reset_catalogs(&self, secrets: &Secrets, superuser: bool) -> Result<Vec<String>> {
+        Ok(reset::catalogs(&self.connect(sql::DATABASE).await?, secrets, superuser).await?)
     }
 
     /// Shuts the server down cleanly, and leaves only the data directory.

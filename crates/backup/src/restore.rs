@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use failover::backup::RestorePlan;
 use os::durable;
+use postgres::blocking::off_loop;
 use postgres::command::watched::progress;
 use postgres::{HostCapabilities, Programs};
 
@@ -20,6 +21,8 @@ use crate::process::OUTAGE_LIMIT;
 
 /// Room for the first WAL that recovery reads.
 const WAL_BYTES: u64 = 64 << 20;
+const RESERVE_BYTES_MIN: u64 = 512 << 20;
+const SPACE_INTERVAL: Duration = Duration::from_millis(250);
 const ATTEMPTS_MAX: u32 = 3;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -34,15 +37,7 @@ impl Pgbackrest {
     ) -> Result<()> {
         let directories = directories(pgdata, tablespaces);
         directories.iter().try_for_each(|dir| require_empty(dir))?;
-        // Skip the free space check on ZFS and Btrfs: they may compress, so the estimate could wrongly
-        // prevent a restore.
-        if !pgdata
-            .ancestors()
-            .find(|dir| dir.exists())
-            .is_some_and(|dir| HostCapabilities::of(dir).copy_on_write)
-        {
-            require_room(&directories, plan.backup.database_bytes.saturating_add(WAL_BYTES))?;
-        }
+        require_room_unless_compressed(&directories, plan.backup.database_bytes.saturating_add(WAL_BYTES))?;
         let (info, major) = (self.info(&[]).await?, programs.version.major());
         match info.database_of(&plan.backup.label) {
             Some(database) if database.is_of(major) => Ok(()),
@@ -100,8 +95,40 @@ impl Pgbackrest {
     }
 }
 
+/// The space that a restore leaves free for a member's server on the same host.
+pub(crate) fn reserve_bytes(database_bytes: u64) -> u64 {
+    RESERVE_BYTES_MIN.max(database_bytes / 10)
+}
+
+/// Monitors the free space in `scratch`, and fails when it falls below `bytes`. Never returns `Ok`.
+pub(crate) async fn monitor_free_space(scratch: &Path, bytes: u64) -> Result<()> {
+    loop {
+        let dir = scratch.to_owned();
+        off_loop(move || Ok(require_room(&[&dir], bytes))).await??;
+        tokio::time::sleep(SPACE_INTERVAL).await;
+    }
+}
+
+/// Skips the check on ZFS and Btrfs: they may compress, so the estimate could wrongly prevent a restore.
+pub(crate) fn require_room_unless_compressed(directories: &[&Path], bytes: u64) -> Result<()> {
+    let existing = directories[0].ancestors().find(|dir| dir.exists());
+    if existing.is_some_and(|dir| HostCapabilities::of(dir).copy_on_write) {
+        Ok(())
+    } else {
+        require_room(directories, bytes)
+    }
+}
+
 /// Checks that the file systems of `directories` have `bytes` free between them.
 pub(crate) fn require_room(directories: &[&Path], bytes: u64) -> Result<()> {
+    let free = free_bytes(directories)?;
+    if free < bytes {
+        return Err(Error::NoRoom(directories[0].into(), free >> 20, bytes.div_ceil(1 << 20)));
+    }
+    Ok(())
+}
+
+pub(crate) fn free_bytes(directories: &[&Path]) -> Result<u64> {
     let mut free_by_device = BTreeMap::new();
     for dir in directories.iter().filter_map(|dir| dir.ancestors().find(|path| path.exists())) {
         let device = fs::metadata(dir).map_err(os::Error::file("read", dir))?.dev();
@@ -110,14 +137,10 @@ pub(crate) fn require_room(directories: &[&Path], bytes: u64) -> Result<()> {
         let free = if stat.f_blocks == 0 { u64::MAX } else { stat.f_bavail.saturating_mul(stat.f_frsize) };
         free_by_device.insert(device, free);
     }
-    let free = free_by_device.into_values().fold(0, u64::saturating_add);
-    if free < bytes {
-        return Err(Error::NoRoom(directories[0].into(), free >> 20, bytes.div_ceil(1 << 20)));
-    }
-    Ok(())
+    Ok(free_by_device.into_values().fold(0, u64::saturating_add))
 }
 
-fn directories<'a>(pgdata: &'a Path, tablespaces: &'a [Tablespace]) -> Vec<&'a Path> {
+pub(crate) fn directories<'a>(pgdata: &'a Path, tablespaces: &'a [Tablespace]) -> Vec<&'a Path> {
     [pgdata].into_iter().chain(tablespaces.iter().map(|space| space.destination.as_path())).collect()
 }
 

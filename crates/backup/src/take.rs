@@ -1,8 +1,9 @@
 //! What the primary writes to the repository: the stanza and backups.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use failover::backup::BackupStep;
+use futures_util::{StreamExt as _, stream};
 use postgres::NodeDir;
 use postgres::blocking::off_loop;
 use postgres::sql::{self, SqlConnection};
@@ -16,6 +17,8 @@ use crate::process::{REQUEST_LIMIT, TRANSFER_LIMIT};
 
 /// Only the newest history files matter, because each one lists all its ancestors.
 const HISTORIES_MAX: usize = 16;
+const UPLOADS_MAX: usize = 4;
+const FAILURES_MAX: usize = 16;
 
 impl Pgbackrest {
     /// Creates the stanza, or upgrades it after a major upgrade, and archives the history files that predate
@@ -84,6 +87,34 @@ impl Pgbackrest {
             format!("--pg1-user={user}"),
         ]);
         copy("backup", command, report).await
+    }
+
+    /// Archives segments in parallel, and passes each result through `conclude`. They must belong to the stanza's
+    /// current version, even if the data directory has been upgraded.
+    pub async fn push_all(
+        &self,
+        segments: &[PathBuf],
+        conclude: &(dyn Fn(&Path, Result<()>) -> Result<()> + Sync),
+    ) -> Result<()> {
+        let uploads: Vec<_> = segments
+            .iter()
+            .map(|file| async move {
+                let path = file.to_string_lossy();
+                let args = [
+                    "archive-push",
+                    "--no-archive-async",
+                    "--reset-pg1-path",
+                    "--archive-header-check",
+                    &path,
+                ];
+                conclude(file, self.request(&args, TRANSFER_LIMIT).await.map(drop))
+            })
+            .collect();
+        // Continue past a few rejected segments, but give up early if the repository is down.
+        let failures = stream::iter(uploads)
+            .buffer_unordered(UPLOADS_MAX)
+            .filter_map(|result| std::future::ready(result.err()));
+        failures.take(FAILURES_MAX).collect::<Vec<_>>().await.pop().map_or(Ok(()), Err)
     }
 
     /// Archives a WAL file that is not in the queue of PostgreSQL's archiver.

@@ -20,11 +20,9 @@ use crate::error::{Error, Result};
 use crate::pgbackrest::{Pgbackrest, Report};
 use crate::process::{self, TRANSFER_LIMIT};
 use crate::recovery::{ANSWER_LIMIT, Purpose, Recovery, remove_tree, while_advancing};
-use crate::restore::require_room;
+use crate::restore::{monitor_free_space, require_room, reserve_bytes};
 
 const POLL: Duration = Duration::from_millis(250);
-/// A test leaves a tenth of the database's size free for the member's server, and at least this much.
-const RESERVE_BYTES_MIN: u64 = 512 << 20;
 
 /// Commits a transaction on the local primary, creates the restore point `name`, and waits until both are
 /// archived. `name` must be new, because recovery stops at the first restore point of a name.
@@ -73,7 +71,7 @@ impl Pgbackrest {
         report: Report<'_>,
     ) -> Result<Duration> {
         remove_scratch(scratch, self.run_as).await?;
-        let reserve = RESERVE_BYTES_MIN.max(plan.backup.database_bytes / 10);
+        let reserve = reserve_bytes(plan.backup.database_bytes);
         require_room(&[scratch], plan.backup.database_bytes.saturating_add(reserve))?;
         let mut server = server_in(scratch, programs, self.run_as);
         let test = Box::pin(async {
@@ -112,15 +110,6 @@ impl Pgbackrest {
 
 fn server_in(scratch: &Path, programs: &Programs, run_as: RunAs) -> Recovery {
     Recovery::new(scratch.join("server"), scratch.join("pgdata"), programs, run_as)
-}
-
-/// Monitors the free space in `scratch`, and fails when it falls below `bytes`. Never returns `Ok`.
-async fn monitor_free_space(scratch: &Path, bytes: u64) -> Result<()> {
-    loop {
-        let dir = scratch.to_owned();
-        off_loop(move || Ok(require_room(&[&dir], bytes))).await??;
-        sleep(POLL).await;
-    }
 }
 
 async fn check(

@@ -5,6 +5,7 @@
 mod catalog;
 mod coverage;
 mod damage;
+mod in_place;
 mod plan;
 mod retention;
 mod schedule;
@@ -15,6 +16,7 @@ mod timestamp;
 pub use catalog::{Backup, Catalog, Commit, SegmentRange};
 pub use coverage::{BackupStatus, Coverage, Gap, Window};
 pub use damage::Damage;
+pub use in_place::{InPlaceError, UNDO_HOURS, abandoned_by, is_expiry_suspended, last_restore};
 pub use plan::{PlanError, RestorePlan, Target};
 pub use retention::Expiry;
 pub use schedule::{BackupStep, Due, Scheduler, backup_step, chain_change, due_ms, must_discard_wal};

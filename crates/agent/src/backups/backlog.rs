@@ -1,6 +1,5 @@
 //! Limits the backlog of unarchived WAL, and archives what is left of it after a primary steps down.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,18 +7,14 @@ use cluster::Report;
 use cluster::backup::{BackupChange, NO_ROOM_FOR_BACKLOG};
 use cluster::report::ArchiveReport;
 use failover::backup::must_discard_wal;
-use futures_util::{StreamExt as _, stream};
 use postgres::blocking::off_loop;
 use tokio::time::{sleep, timeout};
 
 use super::server;
-use super::service::{BackupError, BackupResult, BackupService};
+use super::service::{BackupService, KEPT_WAL, has_warning};
 use crate::base::clock::SUBMIT_LIMIT;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-const UPLOADS_MAX: usize = 4;
-const FAILURES_MAX: usize = 16;
-const KEPT_WAL: &str = "TAN1080";
 
 /// Whether a member has unarchived WAL that no other member has.
 pub(crate) fn has_kept_wal(report: &Report) -> bool {
@@ -29,10 +24,6 @@ pub(crate) fn has_kept_wal(report: &Report) -> bool {
 /// Whether a primary lacks the disk space to keep its unarchived WAL after stepping down.
 pub(crate) fn lacks_room_for_backlog(report: &Report) -> bool {
     has_warning(report, NO_ROOM_FOR_BACKLOG)
-}
-
-fn has_warning(report: &Report, code: &str) -> bool {
-    report.server.iter().flat_map(|server| &server.warnings).any(|warning| warning.code() == Some(code))
 }
 
 /// Applies `backup.max_pending_wal_mb`. pgBackRest's own limit has no effect while an upload hangs, and
@@ -113,7 +104,7 @@ pub(super) async fn stop_uploads(service: Arc<BackupService>) {
 pub(super) async fn archive_kept(service: Arc<BackupService>) {
     let (dir, mut cause) = (service.local.archiver.backlog_dir(), String::new());
     loop {
-        let files = segments_in(&dir);
+        let files = service.kept_segments();
         let warning = (!files.is_empty()).then(|| format!(
             "{} unarchived WAL segments exist only on this member{cause}. Repair the backup repository, or remove {} \
              to discard them", files.len(), dir.display()));
@@ -121,36 +112,9 @@ pub(super) async fn archive_kept(service: Arc<BackupService>) {
         if files.is_empty() {
             cause.clear();
             service.next_round().await;
-        } else if let Err(why) = upload(&service, &files).await {
+        } else if let Err(why) = service.upload_kept().await {
             cause = format!(" ({why})");
             sleep(RETRY_INTERVAL).await;
         }
     }
-}
-
-fn segments_in(dir: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter(|entry| entry.file_name().len() == 24).map(|entry| entry.path()).collect()
-}
-
-/// Uploads `files` and deletes them. If backups are off, they are only deleted, as on the primary.
-async fn upload(service: &BackupService, files: &[PathBuf]) -> BackupResult<()> {
-    let pgbackrest = &match service.configured().await {
-        Err(BackupError::Off) => None,
-        other => Some(other?),
-    };
-    let uploads: Vec<_> = files
-        .iter()
-        .map(|file| async move {
-            if let Some(pgbackrest) = pgbackrest {
-                pgbackrest.push(file).await?;
-            }
-            os::durable::remove(file).map(drop).map_err(backup::Error::from)
-        })
-        .collect();
-    // Continue past a few rejected segments, but give up early if the repository is down.
-    let failures = stream::iter(uploads)
-        .buffer_unordered(UPLOADS_MAX)
-        .filter_map(|result| std::future::ready(result.err()));
-    failures.take(FAILURES_MAX).collect::<Vec<_>>().await.pop().map_or(Ok(()), |why| Err(why.into()))
 }

@@ -5,18 +5,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use api::backups::BackupList;
+use api::backups::{BackupList, RestoreBody};
 use backup::Scope;
 use cluster::CodedError;
 use cluster::NodeId;
 use cluster::backup::{BackupSettings, Job, Repository};
 use cluster::command::Kind;
+use cluster::epoch::CutoverPlan;
 use cluster::report::Progress;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::proposal::check;
+use super::restore_plan::{RestoreProposal, propose};
 use super::retention;
 use super::service::{BackupError, BackupResult, BackupService, primary_lineage, runtime, timed_out};
 use crate::base::random::random_number;
@@ -93,6 +95,29 @@ pub(crate) async fn set_hold(
     answer.map_err(|why| BackupError::NoAnswer(why).to_string())?
 }
 
+/// Has the source of `cutover` plan a restore in place, and every participant check its free space.
+pub(crate) async fn plan_restore(
+    service: &Arc<BackupService>,
+    cutover: &CutoverPlan,
+    body: RestoreBody,
+) -> Result<RestoreProposal, CodedError> {
+    let silent = |node: &NodeId, why: String| CodedError::of(BackupError::NoAnswer(format!("{node}: {why}")));
+    let source = &cutover.source.node;
+    let answer =
+        ask::<Result<RestoreProposal, CodedError>>(service, source, BackupCall::PlanRestore(body)).await;
+    let proposal = answer.map_err(|why| silent(source, why))??;
+    let nodes: Vec<NodeId> = cutover.participants().map(|member| member.node.clone()).collect();
+    for (node, verdict) in ask_all(service, &nodes, BackupCall::CheckRoom { bytes: proposal.bytes }).await {
+        if let Some(why) = verdict.map_err(|why| silent(&node, why))?.map(CodedError::of) {
+            return Err(CodedError::new(
+                why.code().unwrap_or("TAN1015"),
+                format!("on {node}, {}", why.message()),
+            ));
+        }
+    }
+    Ok(proposal)
+}
+
 /// Reads the repository. A witness asks a data member.
 pub(crate) async fn list(service: &Arc<BackupService>) -> Result<BackupList, CodedError> {
     let snapshot = service.shared.aged();
@@ -124,6 +149,16 @@ pub(crate) async fn answer(service: Arc<BackupService>, call: BackupCall) -> Cal
             BackupCall::Hold { label, is_held } => {
                 to_answer(retention::set_hold(&service, &label, is_held).await.map_err(|why| why.to_string()))
             }
+            BackupCall::PlanRestore(body) => {
+                let planned = timeout(limit, Box::pin(propose(&service, &body)))
+                    .await
+                    .unwrap_or_else(|_| Err(timed_out(limit)));
+                to_answer(planned.map_err(|why| why.to_string()))
+            }
+            BackupCall::CheckRoom { bytes } => {
+                let checked = backup::require_room_beside(&service.local.site().dir.pgdata(), bytes);
+                to_answer(checked.err().map(|why| why.to_string()))
+            }
             BackupCall::List => {
                 let listed =
                     timeout(limit, read_list(&service)).await.unwrap_or_else(|_| Err(timed_out(limit)));
@@ -147,10 +182,12 @@ pub(crate) async fn answer(service: Arc<BackupService>, call: BackupCall) -> Cal
 
 fn limit(call: &BackupCall) -> Duration {
     match call {
-        BackupCall::List | BackupCall::Hold { .. } => LIST_LIMIT,
+        BackupCall::List | BackupCall::Hold { .. } | BackupCall::PlanRestore(_) => LIST_LIMIT,
         BackupCall::Progress(_) => PROGRESS_LIMIT,
         BackupCall::Check { step: CheckStep::Access, .. } => ACCESS_LIMIT,
-        BackupCall::Check { .. } | BackupCall::KeyFingerprint { .. } => PROBE_LIMIT,
+        BackupCall::Check { .. } | BackupCall::KeyFingerprint { .. } | BackupCall::CheckRoom { .. } => {
+            PROBE_LIMIT
+        }
     }
 }
 
@@ -203,5 +240,5 @@ async fn read_list(service: &BackupService) -> BackupResult<BackupList> {
     if state.backups.backup.last_success.is_some() && list.broken_chain != state.backups.broken_chain {
         service.chain_in_doubt.store(true, Ordering::Relaxed);
     }
-    Ok(list.with_schedule(&state, api::times::now_ms()))
+    Ok(list.with_earlier(catalog.earlier).with_schedule(&state, api::times::now_ms()))
 }

@@ -19,7 +19,6 @@ use super::retention::expire;
 use super::service::{BackupError, BackupResult, BackupService};
 use crate::base::clock;
 use crate::base::periodic::ROUND;
-use crate::base::random::random_number;
 use crate::base::snapshot::Snapshot;
 
 /// The timeout for standbys to acknowledge, for a former primary's unarchived WAL to be archived, or for a
@@ -70,10 +69,7 @@ fn due(service: &BackupService, job: Job) -> Option<Due> {
 }
 
 async fn write_marker(service: &BackupService) -> BackupResult<Marker> {
-    // An unreachable repository fails here, long before the wait for the archiver would end.
-    service.prepared().await?;
-    let (name, port) = (format!("tanist-test-{:016x}", random_number()), service.local.pg.config().port);
-    let marker = backup::write_marker(&service.local.site().dir, port, &name).await?;
+    let marker = service.write_marker().await?;
     // Wait for any running expiry, which could remove files that the test needs.
     drop(service.changing.lock().await);
     Ok(marker)

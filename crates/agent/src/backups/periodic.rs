@@ -156,7 +156,9 @@ async fn check(service: &BackupService, state: &ClusterState, is_in_doubt: bool)
     if state.backups.backup.last_success.is_none() {
         return Ok(true);
     }
-    if has_inherited_backlog(service, &service.shared.snapshot()) != Some(false) {
+    // The first WAL of an epoch is still being archived.
+    let is_new_epoch = state.cutover.is_none() && state.cutover_operation().is_some();
+    if is_new_epoch || has_inherited_backlog(service, &service.shared.snapshot()) != Some(false) {
         return Ok(false);
     }
     // Sampling can find a gap in the archived WAL, but cannot show that it was repaired.

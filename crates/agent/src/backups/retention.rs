@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use backup::Scope;
 use cluster::ClusterState;
-use failover::backup::PlanError;
+use failover::backup::{PlanError, is_expiry_suspended};
 use tokio::time::timeout;
 
 use super::service::{BackupError, BackupResult, BackupService};
@@ -51,6 +51,9 @@ async fn remove_expired(service: &BackupService, state: &ClusterState) -> Backup
     let now = now
         .filter(|now| now.leadership.term == state.leadership.term)
         .ok_or(BackupError::Incomplete("the state store did not confirm this primary"))?;
+    if is_expiry_suspended(&now, clock::unix_ms()) {
+        return Ok(());
+    }
     let expiry = coverage.expiry(&now.settings.backup, last_tested_backup(&now), clock::unix_ms());
     Ok(pgbackrest.expire(&coverage, &expiry).await?)
 }

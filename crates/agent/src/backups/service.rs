@@ -1,16 +1,17 @@
 //! What the backup tasks share: their thread, the configured pgBackRest, and the cluster state.
 
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use backup::{Pgbackrest, Scope};
-use cluster::backup::{BackupChange, Job};
+use cluster::backup::{BackupChange, Job, Marker};
 use cluster::command::Command;
 use cluster::report::{LeaderReport, Progress, ServerState};
 use cluster::state::Phase;
-use cluster::{ClusterState, CommandRefusal, Lineage, Lsn, NodeId};
-use failover::backup::{Catalog, Coverage, PlanError, Scheduler};
+use cluster::{ClusterState, CommandRefusal, Lineage, Lsn, NodeId, Report};
+use failover::backup::{Catalog, Coverage, InPlaceError, PlanError, Scheduler};
 use os::sync::Mutex;
 use peers::Peers;
 use postgres::blocking::off_loop;
@@ -21,12 +22,17 @@ use tokio::time::{sleep, timeout};
 
 use super::server;
 use crate::base::clock::{self, SUBMIT_LIMIT};
+use crate::base::random::random_number;
 use crate::base::snapshot::{SharedSnapshot, Snapshot};
 use crate::rpc::{PeerCall, StorageCall, call_agent_within};
 
 const SUBMIT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 const POSITION_LIMIT: Duration = Duration::from_secs(2);
+/// An archiver that needs longer for the current WAL would also prolong the pause of a cutover.
+const ARCHIVE_LIMIT: Duration = Duration::from_secs(30);
+/// The code of the warning about unarchived WAL that only one member has.
+pub(super) const KEPT_WAL: &str = "TAN1080";
 
 pub(crate) type BackupResult<T> = Result<T, BackupError>;
 
@@ -54,6 +60,20 @@ pub(crate) enum BackupError {
     NotContinued(String),
     #[error("TAN1032: a backup or an expiry is in progress. Try again when it has ended")]
     Busy,
+    #[error(transparent)]
+    InPlace(#[from] InPlaceError),
+    #[error(
+        "TAN1150: backup {0} precedes a major upgrade. Restore it into a new cluster with 'tanist restore --repository'"
+    )]
+    EarlierVersion(String),
+    #[error("TAN1153: {0} {1}. Resolve the archiving problem that 'tanist status' shows, and try again")]
+    NotArchiving(NodeId, &'static str),
+    #[error("TAN1154: the restore could not be undone, because {0}. Run 'tanist backup now' first")]
+    NoUndo(String),
+}
+
+pub(super) fn has_warning(report: &Report, code: &str) -> bool {
+    report.server.iter().flat_map(|server| &server.warnings).any(|warning| warning.code() == Some(code))
 }
 
 pub(super) fn timed_out(limit: Duration) -> BackupError {
@@ -87,6 +107,7 @@ pub(crate) struct BackupService {
     pub(super) discarded: tokio::sync::Notify,
     configuring: Arc<tokio::sync::Mutex<()>>,
     preparing: tokio::sync::Mutex<()>,
+    uploading: tokio::sync::Mutex<()>,
     backup_progress: Mutex<Option<Progress>>,
     test_progress: Mutex<Option<Progress>>,
 }
@@ -131,6 +152,7 @@ impl BackupService {
             discarded: tokio::sync::Notify::new(),
             configuring: Arc::default(),
             preparing: tokio::sync::Mutex::default(),
+            uploading: tokio::sync::Mutex::default(),
             backup_progress: Mutex::default(),
             test_progress: Mutex::default(),
         }
@@ -176,10 +198,76 @@ impl BackupService {
     pub(super) async fn prepared(&self) -> BackupResult<Pgbackrest> {
         let _turn = self.preparing.lock().await;
         let pgbackrest = self.configured().await?;
-        let has_backups = self.store.state().backups.backup.last_success.is_some();
+        let state = self.store.state();
+        // An upgraded stanza refuses the last WAL of the old version. A segment that is refused anyway must not
+        // keep the new version from archiving.
+        if state.last_upgrade().is_some()
+            && state.backups.broken_chain.is_some()
+            && self.upload_kept().await.is_err()
+        {
+            pgbackrest.backups().await?;
+            let _ = self.upload_kept().await;
+        }
+        let has_backups = state.backups.backup.last_success.is_some();
         pgbackrest.prepare(&self.local.site().dir.pgdata(), has_backups).await?;
         self.local.archiver.retry_now();
         Ok(pgbackrest)
+    }
+
+    /// On the primary, commits a transaction and waits until it is archived.
+    pub(super) async fn write_marker(&self) -> BackupResult<Marker> {
+        // An unreachable repository fails here, long before the wait for the archiver would end.
+        self.prepared().await?;
+        let (name, port) = (format!("tanist-test-{:016x}", random_number()), self.local.pg.config().port);
+        Ok(backup::write_marker(&self.local.site().dir, port, &name).await?)
+    }
+
+    /// On the primary, proves that all WAL up to now is archived.
+    pub(crate) async fn archive_now(&self) -> BackupResult<Marker> {
+        let archiving = async {
+            self.wait_until(|now| self.as_primary(now).is_some()).await;
+            let snapshot = self.shared.snapshot();
+            if self.as_primary(&snapshot).is_some_and(|leading| leading.archiving.is_none()) {
+                return Err(BackupError::NotArchiving(self.me.clone(), "does not archive WAL"));
+            }
+            let (marker, snapshot) = (self.write_marker().await?, self.shared.aged());
+            let has_kept = |node: &&NodeId| {
+                snapshot.forecast_input().alive(node).is_some_and(|report| has_warning(report, KEPT_WAL))
+            };
+            let keeper = snapshot.reports.keys().find(has_kept).cloned();
+            keeper.map_or(Ok(marker), |node| Err(BackupError::NotArchiving(node, "has unarchived WAL")))
+        };
+        let late = |_| BackupError::NotArchiving(self.me.clone(), "did not archive its current WAL in time");
+        timeout(ARCHIVE_LIMIT, archiving).await.map_err(late)?
+    }
+
+    /// The unarchived segments that this member kept when it stepped down.
+    pub(super) fn kept_segments(&self) -> Vec<PathBuf> {
+        let entries = std::fs::read_dir(self.local.archiver.backlog_dir()).into_iter().flatten().flatten();
+        entries.filter(|entry| entry.file_name().len() == 24).map(|entry| entry.path()).collect()
+    }
+
+    /// Uploads the kept segments and deletes them. If backups are off, they are only deleted, as on the primary.
+    pub(super) async fn upload_kept(&self) -> BackupResult<()> {
+        let _turn = self.uploading.lock().await;
+        let (files, state) = (self.kept_segments(), self.store.state());
+        let former = || state.epochs.iter().map(|epoch| epoch.previous.sysid).filter(|id| *id != state.sysid);
+        let remove = |file: &Path, pushed: backup::Result<()>| -> backup::Result<()> {
+            match pushed {
+                Err(why) if former().any(|sysid| why.refuses_wal_of(sysid)) => {
+                    tracing::warn!(
+                        ?file,
+                        "discarding WAL from before the upgrade, which the repository no longer accepts"
+                    );
+                }
+                other => other?,
+            }
+            Ok(os::durable::remove(file).map(drop)?)
+        };
+        match self.configured().await {
+            Err(BackupError::Off) => Ok(files.iter().try_for_each(|file| remove(file, Ok(())))?),
+            pgbackrest => Ok(pgbackrest?.push_all(&files, &remove).await?),
+        }
     }
 
     /// Reads which backups and WAL the repository has for the primary's timeline history.

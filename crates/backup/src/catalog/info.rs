@@ -158,6 +158,17 @@ impl Info {
         self.entries(database).filter_map(Entry::backup).collect()
     }
 
+    /// The backups of all databases but the newest, each with its major version.
+    pub fn earlier_backups(&self) -> Vec<(u32, Backup)> {
+        let newest = self.database(None).map(|database| database.id);
+        let earlier = self.backup.iter().filter(|entry| Some(entry.database.id) != newest);
+        earlier
+            .filter_map(|entry| {
+                Some((self.database_of(&entry.label)?.version.parse().ok()?, entry.backup()?))
+            })
+            .collect()
+    }
+
     /// The WAL segment size. pgBackRest does not print it, so it is derived from each backup's start LSN and
     /// segment name.
     pub fn segment_bytes(&self, database: &Database) -> u32 {

@@ -95,6 +95,7 @@ deliver() { ln -f "$work/$file" "$path" 2>/dev/null || cp "$work/$file" "$path";
 # At the end of recovery, PostgreSQL asks again for its last segment and for the timeline history.
 if [ -e "$work/$file.delivered" ]; then deliver && leave 0; fi
 case $file in *.history)
+    [ ! -e "${0%/*}/local-histories" ] || leave 1
     fetch "$file" "$@" || leave 1
     deliver
     : >"$work/$file.delivered"

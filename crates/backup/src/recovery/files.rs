@@ -26,6 +26,8 @@ const AUTO_CONF: &str = "postgresql.auto.conf";
 const SPOOL: &str = "spool";
 /// The file that holds the target time in `pg_waldump`'s format, or `none`.
 const TARGET_TIME: &str = "target-time";
+/// A restore in place keeps the few segments that it writes, for the archiver of the next primary.
+const KEPT_SEGMENTS: u32 = 4;
 const STATE: &str = "state.json";
 const INHERITED_CONF: &str = "inherited.conf";
 /// Settings that speed up replay, but use memory and disk space that a member on the same host may need.
@@ -62,6 +64,8 @@ pub enum Purpose {
     Pause,
     /// A restore test: low priority, little memory, and no durability.
     Test,
+    /// A restore beside a running member. The history files in `pg_wal` determine its new timeline.
+    InPlace,
 }
 
 /// The saved state from which a later process can continue the recovery.
@@ -127,6 +131,9 @@ impl Files {
             &(self.script_arguments(source, purpose, programs) + include_str!("fetch-wal.sh")),
         )?;
         self.write(TARGET_TIME, &target_time(&plan.target))?;
+        if purpose == Purpose::InPlace {
+            self.write("local-histories", "")?;
+        }
         self.write("pg_hba.conf", "local all all trust\n")?;
         self.write("pg_ident.conf", "")?;
         // PostgreSQL reads this file from the data directory whatever its configuration file is.
@@ -278,7 +285,12 @@ impl Files {
     }
 
     fn settings(&self, purpose: Purpose, programs: &Programs) -> String {
+        let keep_wal = match self.control().ok().filter(|_| programs.differences.wal_limits) {
+            Some(control) => format!("wal_keep_size = {}\n", KEPT_SEGMENTS * (control.segment_bytes >> 20)),
+            None => format!("wal_keep_segments = {KEPT_SEGMENTS}\n"),
+        };
         let optional = [
+            (purpose == Purpose::InPlace, keep_wal.as_str()),
             (purpose == Purpose::Test, "fsync = off\nshared_buffers = 32MB\n"),
             // Promotion would otherwise delete the commit timestamps.
             (has_entries(&self.pgdata.join("pg_commit_ts")), "track_commit_timestamp = on\n"),
@@ -291,7 +303,7 @@ impl Files {
     /// The line that sets the arguments of `fetch-wal.sh`. Older PostgreSQL versions would truncate them in
     /// `restore_command`.
     fn script_arguments(&self, source: &Pgbackrest, purpose: Purpose, programs: &Programs) -> String {
-        let refused = if purpose == Purpose::Test { "all" } else { "used" };
+        let refused = if matches!(purpose, Purpose::Test | Purpose::InPlace) { "all" } else { "used" };
         let line = process::quoted;
 
         let waldump = line(&[programs.path("pg_waldump").display().to_string()]);

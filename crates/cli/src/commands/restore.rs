@@ -1,5 +1,7 @@
 //! `restore`: creates a cluster on this host from a backup, or pauses at the target for inspection.
 
+mod in_place;
+
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -8,6 +10,7 @@ use std::time::{Duration, Instant};
 use agent::host::HostLayout;
 use agent::host::restore::{self, NewHost, Outcome, Request, Summary};
 use anyhow::{Result, bail, ensure};
+use api::backups::RestoreBody;
 use backup::Recovery;
 use cluster::NodeId;
 use cluster::report::Progress;
@@ -18,22 +21,47 @@ use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::backup::AccessFiles;
+use super::operation::remove_old_files;
 use crate::globals::Globals;
 use crate::output;
 use crate::setup::{HostArgs, StoreArgs, cluster_name, connect_hint, hand_over_unit, start_command};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// The options that act on an existing restore.
-const LATER: [&str; 2] = ["resume", "cancel"];
+const LATER: [&str; 3] = ["resume", "cancel", "remove_old"];
+/// The options that apply only to a new cluster.
+const NEW_CLUSTER: [&str; 12] = [
+    "repository",
+    "AccessFiles",
+    "stanza",
+    "tablespace",
+    "disable_jobs",
+    "pause",
+    "resume",
+    "cancel",
+    "name",
+    "cluster",
+    "StoreArgs",
+    "HostArgs",
+];
 
 #[derive(clap::Args)]
 pub struct Args {
+    /// Restore the running cluster from its own repository, and discard all commits after the target.
+    #[arg(long, conflicts_with_all = NEW_CLUSTER)]
+    in_place: bool,
+    /// Return the running cluster to the state that the last restore in place replaced.
+    #[arg(long, conflicts_with_all = NEW_CLUSTER, conflicts_with_all = ["to", "timeline", "remove_old"])]
+    undo: bool,
+    /// Delete the data files that a restore in place replaced. --undo does not need them.
+    #[arg(long, conflicts_with_all = NEW_CLUSTER)]
+    remove_old: bool,
     /// Backup repository to read: a directory, or an s3://, azure:// or gs:// address.
-    #[arg(long, required_unless_present_any = LATER, conflicts_with_all = LATER)]
+    #[arg(long, required_unless_present_any = LATER, required_unless_present_any = ["in_place", "undo"], conflicts_with_all = LATER)]
     repository: Option<String>,
     /// Where to stop: a time with a time zone, an LSN, a backup label, a restore point (NAME or name:NAME), or
     /// 'latest'.
-    #[arg(long, value_name = "TARGET", required_unless_present_any = LATER, conflicts_with_all = LATER)]
+    #[arg(long, value_name = "TARGET", required_unless_present_any = LATER, required_unless_present = "undo", conflicts_with_all = LATER)]
     to: Option<String>,
     #[command(flatten)]
     files: AccessFiles,
@@ -43,7 +71,8 @@ pub struct Args {
     /// Backup to start from [default: chosen for the target].
     #[arg(long, value_name = "LABEL", conflicts_with_all = LATER)]
     backup: Option<String>,
-    /// Timeline to recover along [default: the newest with archived WAL].
+    /// Timeline to recover along [default: the newest with archived WAL; in place, the one that was current at
+    /// a target time].
     #[arg(long, value_name = "ID", conflicts_with_all = LATER)]
     timeline: Option<u32>,
     /// Restore a tablespace into this empty directory; may be repeated [default: below --data-dir].
@@ -78,6 +107,15 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    if args.remove_old {
+        return remove_old_files(globals).await;
+    }
+    if args.in_place || args.undo {
+        let (to, backup) = (args.to.clone(), args.backup.clone());
+        let body =
+            RestoreBody { to, undo: args.undo, backup, timeline: args.timeline, dry_run: args.dry_run };
+        return in_place::run(body, globals).await;
+    }
     let data_dir = args.host.data_dir()?;
     if args.cancel {
         let changed = restore::cancel(&data_dir).await?;

@@ -28,6 +28,21 @@ pub(super) fn follow_settings(s: &mut ClusterState, c: &Command, old: &BackupSet
     }
 }
 
+/// Requests a full backup of the database with which an epoch begins.
+pub(super) fn follow_epoch(s: &mut ClusterState, is_upgrade: bool) {
+    if !s.settings.backup.is_enabled() {
+        return;
+    }
+    let backups = &mut s.backups;
+    match &mut backups.backup.run {
+        Some(run) => (run.full, run.failures, backups.backup.failures) = (true, 0, 0),
+        None => request(backups, Job::Backup, true),
+    }
+    if is_upgrade {
+        backups.broken_chain = Some("no backup has completed since the major upgrade".into());
+    }
+}
+
 impl ClusterState {
     /// The name of the cluster's pgBackRest stanza under `settings`, which need not be in effect yet.
     #[must_use]

@@ -13,6 +13,8 @@ use super::timestamp::Timestamp;
 pub struct Catalog {
     pub segment_bytes: u64,
     pub backups: Vec<Backup>,
+    /// The backups from before the last major upgrade, each with its major version.
+    pub earlier: Vec<(u32, Backup)>,
     /// The complete segments in the archive, without `.partial` files.
     pub segments: Vec<SegmentRange>,
     /// The timeline history files in the archive.

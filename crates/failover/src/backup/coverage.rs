@@ -28,7 +28,7 @@ pub struct Coverage {
 pub enum BackupStatus {
     #[display("usable")]
     Usable,
-    /// The backup contains WAL that a failover discarded.
+    /// The backup contains WAL that a failover or a restore in place discarded.
     #[display("abandoned")]
     Abandoned,
     /// The archive lacks WAL that the backup needs to become consistent.
@@ -208,7 +208,8 @@ impl Coverage {
     /// and at least two full backups follow them.
     pub fn expired_gaps(&self) -> impl Iterator<Item = &Gap> {
         let later_full = |gap: &Gap| {
-            self.backups.iter().filter(|(backup, _)| backup.full && backup.start_lsn >= gap.to_lsn).count()
+            let own = self.backups.iter().filter(|(_, status)| *status != BackupStatus::Abandoned);
+            own.filter(|(backup, _)| backup.full && backup.start_lsn >= gap.to_lsn).count()
         };
         self.gaps.iter().take_while(move |gap| {
             gap.is_between_backups && gap.from_lsn < gap.to_lsn && later_full(gap) >= 2

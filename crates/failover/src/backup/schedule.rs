@@ -91,7 +91,7 @@ impl<'a> Scheduler<'a> {
             self.reports.get(self.me).map(|(report, _)| report).filter(|_| self.is_archiving_primary())?;
         let is_due = |job| due_ms(self.state, job, self.now_ms).is_some_and(|due| due <= self.now_ms);
         let backup_first = job == Job::Verify && (self.running(Job::Backup).is_some() || is_due(Job::Backup));
-        if self.running(job).is_some() || !is_due(job) || backup_first {
+        if self.running(job).is_some() || !is_due(job) || backup_first || self.state.cutover.is_some() {
             return None;
         }
         let runner = self.test_runner().filter(|_| job == Job::Verify).unwrap_or(own);
@@ -115,7 +115,8 @@ impl<'a> Scheduler<'a> {
             })
     }
 
-    /// The current run, unless its term has ended or its agent has restarted or disappeared.
+    /// The current run, unless its term has ended or its agent has restarted or disappeared. A restore test
+    /// also gives up its disk space to a restore in place.
     fn running(&self, job: Job) -> Option<(&'a Run, &'a Claim)> {
         let run = self.state.backups.job(job).run.as_ref().filter(|_| is_active(self.state))?;
         let claim = run.claim.as_ref().filter(|claim| claim.term == self.state.leadership.term)?;
@@ -123,7 +124,7 @@ impl<'a> Scheduler<'a> {
             Some((report, age_ms)) => report.boot == claim.boot && *age_ms < RUNNER_SILENCE_MS_MAX,
             None => self.reports.get(self.me).is_some_and(|(own, _)| own.up_ms < RUNNER_SILENCE_MS_MAX),
         };
-        is_alive.then_some((run, claim))
+        (is_alive && (job == Job::Backup || self.state.cutover.is_none())).then_some((run, claim))
     }
 
     /// Chooses the member to run a restore test: a healthy standby without a replay delay. After a failure,

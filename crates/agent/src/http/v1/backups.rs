@@ -142,7 +142,7 @@ fn admit_listing(regained: &mut Instant, now: Instant) -> bool {
     is_admitted
 }
 
-fn require_repository(state: &ClusterState) -> HttpResult<()> {
+pub(super) fn require_repository(state: &ClusterState) -> HttpResult<()> {
     if state.settings.backup.is_enabled() {
         return Ok(());
     }

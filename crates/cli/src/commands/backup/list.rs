@@ -6,7 +6,7 @@ use crate::output;
 
 pub fn contents(list: &BackupList) -> String {
     let heading = format!("Repository {}, stanza {}", list.repository, list.stanza);
-    if list.backups.is_empty() {
+    if list.backups.is_empty() && list.earlier_backups.is_empty() {
         return format!("{heading}\n\nNo backup has completed yet, so nothing can be restored.");
     }
     let mut rows = vec![
@@ -19,11 +19,18 @@ pub fn contents(list: &BackupList) -> String {
         format!("Gap: {} is missing or damaged (LSN {} to {})", gap.file, gap.from_lsn, gap.to_lsn)
     }));
     if list.backups.iter().any(|backup| backup.status == "abandoned") {
-        lines.push("An abandoned backup contains WAL that a failover discarded. Only 'tanist restore --timeline' uses it.".into());
+        lines.push("An abandoned backup contains WAL that a failover or a restore discarded. Only 'tanist restore --timeline' uses it.".into());
     }
     if list.backups.iter().any(|backup| backup.status == "checksum-errors") {
         lines.push("A backup with checksum errors has pages that were damaged in the database. Only 'tanist restore --backup' uses it.".into());
     }
+    lines.extend(list.earlier_backups.iter().map(|backup| {
+        let (completed, held) = (time(backup.stopped_ms), if backup.held { ", held" } else { "" });
+        format!(
+            "Backup of PostgreSQL {}: {}, completed {completed}{held}",
+            backup.postgres_major, backup.label
+        )
+    }));
     lines.extend(list.broken_chain.iter().map(|why| format!("The newest data cannot be restored: {why}.")));
     lines.join("\n")
 }

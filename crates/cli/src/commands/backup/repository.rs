@@ -58,5 +58,6 @@ async fn read_with(mut pgbackrest: Pgbackrest, section: &RestoreSection) -> Resu
     if let Some(programs) = bin.and_then(|bin| Programs::find(&bin).ok()) {
         pgbackrest.find_commits(&mut catalog, &lineage, &programs).await?;
     }
-    Ok(BackupList::new(&address, &pgbackrest.stanza, &catalog.coverage(&lineage)))
+    Ok(BackupList::new(&address, &pgbackrest.stanza, &catalog.coverage(&lineage))
+        .with_earlier(catalog.earlier))
 }

@@ -1,4 +1,4 @@
-//! Removes what ties a restored database to its source: passwords, links, subscriptions and archiving.
+//! Removes what ties a restored database to its source: scheduled jobs, paths and archiving.
 //!
 //! Replication slots need no step, because pgBackRest does not back them up.
 
@@ -8,13 +8,11 @@ use std::time::Duration;
 use backup::Recovery;
 use cluster::Settings;
 use os::{RunAs, durable};
+use postgres::Result;
 use postgres::config::copied::CopiedSettings;
 use postgres::config::parameters;
 use postgres::layout::{MAIN_CONF, TRIGGER_FILE, UPSTREAM_CONF};
-use postgres::quote::literal;
-use postgres::roles::{self, LINKS, SUPERUSER};
 use postgres::sql::SqlConnection;
-use postgres::{Result, Secrets};
 
 /// The time limit for a reset query. It is long, because the commit competes with the first checkpoint after
 /// recovery.
@@ -24,36 +22,6 @@ const RESET_LIMIT: Duration = Duration::from_secs(600);
 /// edited.
 const NO_JOBS: [(&str, &str); 2] =
     [("pg_partman_bgw.dbname", ""), ("timescaledb.max_background_workers", "0")];
-
-const NOTICES: &str = "SELECT format('These subscriptions are disabled: %s. They name the replication slots of the \
-    source, so set slot_name = NONE before you drop one.', string_agg(subname, ', ')) \
-    FROM pg_subscription HAVING count(*) > 0 UNION ALL \
-    SELECT format('Prepared transactions (%s) hold locks until you end them; see pg_prepared_xacts.', count(*)) \
-    FROM pg_prepared_xacts HAVING count(*) > 0";
-
-/// Replaces Tanist's passwords, removes link roles and disables subscriptions, in one transaction on the
-/// promoted server. Returns notices for the operator. Safe to call again.
-///
-/// Because all of Tanist's passwords are replaced, it does not matter if a rotation was in progress at the
-/// recovery target.
-pub(super) async fn catalogs(sql: &SqlConnection, secrets: &Secrets) -> Result<Vec<String>> {
-    let mut all = roles::statements(secrets);
-    all.push(format!(
-        "DO $do$ DECLARE link name; BEGIN
-           IF to_regrole('{SUPERUSER}') IS NOT NULL THEN ALTER ROLE {SUPERUSER} PASSWORD {}; END IF;
-           FOR link IN SELECT rolname FROM pg_roles WHERE starts_with(rolname, '{LINKS}_') LOOP BEGIN
-             EXECUTE format('DROP ROLE %I', link);
-           EXCEPTION WHEN dependent_objects_still_exist THEN
-             EXECUTE format('ALTER ROLE %I NOLOGIN PASSWORD NULL', link);
-           END; END LOOP;
-         END $do$",
-        literal(&secrets.superuser.verifier())
-    ));
-    // Unlike ALTER SUBSCRIPTION, this reaches every database, even one that refuses connections.
-    all.push("UPDATE pg_subscription SET subenabled = false".into());
-    all.push(NOTICES.into());
-    column(sql, "reset the restored roles", &all.join(";\n")).await
-}
 
 async fn column(sql: &SqlConnection, what: &'static str, query: &str) -> Result<Vec<String>> {
     sql.column_within(what, query, RESET_LIMIT).await

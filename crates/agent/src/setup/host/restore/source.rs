@@ -13,6 +13,7 @@ use os::RunAs;
 use postgres::{NodeDir, Programs};
 
 use super::record::{Record, Summary};
+use crate::backups::restore_plan::parse_target;
 use crate::base::clock;
 use crate::base::random::random_number;
 use crate::setup::host::HostError;
@@ -60,17 +61,20 @@ impl Source {
         tool.choose_stanza(section.stanza.as_deref()).await?;
         tool.pin_info().await?;
         let newest = tool.newest_major().await?.ok_or(PlanError::NoBackup)?;
+        let earlier = tool.earlier_major(&target, section.backup.as_deref()).await?;
+        let needed = earlier.unwrap_or(newest);
         // Restoring an older major version needs an explicit target or backup, because the end of its WAL is
         // not the latest state.
-        let allows_older = pg_bin.is_some() && (target != Target::Latest || section.backup.is_some());
-        let pg_bin = pg_bin.map(Path::to_path_buf).or_else(|| host_config::find_postgres_preferring(newest));
+        let allows_older =
+            pg_bin.is_some() && earlier.is_none() && (target != Target::Latest || section.backup.is_some());
+        let pg_bin = pg_bin.map(Path::to_path_buf).or_else(|| host_config::find_postgres_preferring(needed));
         let pg_bin = pg_bin.ok_or(HostError::NoPostgres)?;
         let programs = Programs::find(&pg_bin)?;
         let major = programs.version.major();
-        if major != newest && !allows_older {
+        if major != needed && !allows_older {
             return Err(HostError::Restore(format!(
-                "TAN1058: the newest backups are of PostgreSQL {newest}, but '{}' has PostgreSQL {major}. Nothing was \
-                 changed; install version {newest}, or select it with --pg-bin or TANIST_POSTGRES_BIN_DIR",
+                "TAN1058: the target needs a backup of PostgreSQL {needed}, but '{}' has PostgreSQL {major}. Nothing was \
+                 changed; install version {needed}, or select it with --pg-bin or TANIST_POSTGRES_BIN_DIR",
                 pg_bin.display()
             )));
         }
@@ -128,19 +132,7 @@ pub(crate) fn parse(section: &RestoreSection) -> Result<(Repository, Target), Ho
     let repository = section.repository.parse::<Repository>();
     let repository = repository.map_err(|why| HostError::Restore(format!("{}: {why}", why.code())))?;
     section.check(&BackupSettings::default()).map_err(|why| invalid(&why))?;
-    Ok((repository, with_offset(&section.to)?.parse::<Target>()?))
-}
-
-/// Replaces the name of a time zone, such as `Europe/Berlin`, with its offset at that time.
-fn with_offset(target: &str) -> Result<String, PlanError> {
-    let zoned =
-        target.trim().rsplit_once(' ').filter(|(_, zone)| zone.contains('/')).and_then(|(time, zone)| {
-            Some(jiff::tz::TimeZone::get(zone).ok()?.to_ambiguous_timestamp(time.parse().ok()?))
-        });
-    let Some(zoned) = zoned else { return Ok(target.into()) };
-    let ambiguous =
-        |_| PlanError::AmbiguousTimeZone(target.into(), "an offset, because the clocks changed at that time");
-    Ok(zoned.unambiguous().map_err(ambiguous)?.to_string())
+    Ok((repository, parse_target(&section.to)?))
 }
 
 /// Writes a pgBackRest configuration for the restore into `dir`.
@@ -218,12 +210,6 @@ impl Drop for Scratch {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn restore_target_accepts_a_time_zone_name_unless_the_time_is_ambiguous() {
-        assert_eq!(with_offset("2026-07-01 14:30:00.5 Europe/Berlin").unwrap(), "2026-07-01T12:30:00.5Z");
-        assert!(with_offset("2026-10-25 02:30 Europe/Berlin").is_err());
-    }
 
     #[test]
     fn restored_tablespace_defaults_to_a_new_directory_instead_of_its_original_path() {

@@ -131,9 +131,9 @@ impl Workspace {
             let secrets = Secrets::generate()?;
             durable::make_dir(&self.path("secrets"), 0o700, self.owner)?;
             secrets.store(&self.path("secrets"), self.owner)?;
-            let connection = self.server.connect(sql::DATABASE).await?;
-            self.record.summary.notices.extend(reset::catalogs(&connection, &secrets).await?);
+            self.record.summary.notices.extend(self.server.reset_catalogs(&secrets, true).await?);
             if self.record.source.disable_jobs {
+                let connection = self.server.connect(sql::DATABASE).await?;
                 self.record
                     .summary
                     .notices

@@ -1,0 +1,156 @@
+//! Runs on the primary: plans a restore in place, and says what it would discard.
+
+use api::backups::RestoreBody;
+use backup::{Pgbackrest, Scope};
+use cluster::epoch::{Epoch, RestorePlan};
+use cluster::{ClusterState, Timeline};
+use failover::backup::{PlanError, Target, Timestamp, UNDO_HOURS, abandoned_by, last_restore};
+use postgres::roles::LINKS;
+use postgres::sql::{ANSWER_LIMIT, SqlConnection};
+use serde::{Deserialize, Serialize};
+
+use super::service::{BackupError, BackupResult, BackupService, primary_lineage};
+use crate::base::clock;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RestoreProposal {
+    pub plan: RestorePlan,
+    /// The size of the restored backup.
+    pub bytes: u64,
+    /// What the operator must know before confirming, in sentences.
+    pub notices: Vec<String>,
+}
+
+/// Parses a restore target, in which a time zone may have a name such as `Europe/Berlin`.
+pub(crate) fn parse_target(target: &str) -> Result<Target, PlanError> {
+    let zoned =
+        target.trim().rsplit_once(' ').filter(|(_, zone)| zone.contains('/')).and_then(|(time, zone)| {
+            Some(jiff::tz::TimeZone::get(zone).ok()?.to_ambiguous_timestamp(time.parse().ok()?))
+        });
+    let Some(zoned) = zoned else { return target.parse() };
+    let ambiguous =
+        |_| PlanError::AmbiguousTimeZone(target.into(), "an offset, because the clocks changed at that time");
+    zoned.unambiguous().map_err(ambiguous)?.to_string().parse()
+}
+
+/// Archives the current WAL first, so that the restore depends only on the repository.
+pub(super) async fn propose(service: &BackupService, body: &RestoreBody) -> BackupResult<RestoreProposal> {
+    let (state, timeline) = (service.store.state(), body.timeline.map(Timeline));
+    let target = body.to.as_deref().map_or(Ok(Target::Latest), parse_target)?;
+    let abandoned = match body.to {
+        Some(_) => abandoned_by(&state.epochs, &target, timeline, clock::unix_ms())?,
+        None => Some(last_restore(&state.epochs)?),
+    };
+    let marker = service.archive_now().await?;
+    let current = primary_lineage(&service.shared.snapshot()).filter(|own| own.timeline == marker.timeline);
+    let current = current.ok_or(BackupError::Incomplete("the primary has changed"))?;
+    let pgbackrest = service.configured().await?;
+    let mut catalog = pgbackrest.catalog(Scope::All).await?;
+    let mut settled = catalog.clone();
+    settled.ignore_pending(&current, marker.lsn);
+    let coverage = settled.coverage(&current);
+    let other = timeline.filter(|id| *id != current.timeline).map(|id| catalog.lineage(Some(id)));
+    let history = abandoned.map(|epoch| epoch.previous.lineage.clone()).or(other).unwrap_or(current);
+    if history.ancestors.is_empty() || history.timeline > marker.timeline {
+        return Err(PlanError::NoSuchTimeline(history.timeline).into());
+    }
+    catalog.adopt_history(&history, &state.epochs);
+    // The current history has just received a commit, which follows any valid target time.
+    if matches!(target, Target::Time(_)) && (history != coverage.lineage || !coverage.gaps.is_empty()) {
+        pgbackrest.find_commits(&mut catalog, &history, &service.local.site().programs).await?;
+    }
+    let found = match catalog.plan(&history, &target, body.backup.as_deref()) {
+        Err(PlanError::TooLate(_)) if abandoned.is_some() && matches!(target, Target::Time(_)) => {
+            catalog.plan(&history, &Target::Latest, body.backup.as_deref())?
+        }
+        Err(PlanError::NoSuchBackup(label)) if pgbackrest.has_backup(&label).await? => {
+            return Err(BackupError::EarlierVersion(label));
+        }
+        planned => planned?,
+    };
+    if let Some(why) = coverage.broken_chain().or(state.backups.broken_chain.clone()) {
+        return Err(BackupError::NoUndo(why));
+    }
+    let newest = coverage.complete().next_back().unwrap_or(&found.backup);
+    let mut notices = consequences(&state, &found.target, abandoned, marker.timeline);
+    notices.extend(affected_objects(service, &pgbackrest, &newest.label).await?);
+    let plan = RestorePlan {
+        target: if let Target::Name(name) = &found.target {
+            format!("name:{name}")
+        } else {
+            found.target.to_string()
+        },
+        history,
+        backup: found.backup.label,
+        keeps_superuser_password: service.local.roles.superuser().await?.ours,
+    };
+    Ok(RestoreProposal { plan, bytes: found.backup.database_bytes, notices })
+}
+
+fn consequences(
+    state: &ClusterState,
+    target: &Target,
+    abandoned: Option<&Epoch>,
+    current: Timeline,
+) -> Vec<String> {
+    let restore = abandoned.map(|epoch| format!("since the restore at {}", Timestamp::from_ms(epoch.at_ms)));
+    let when = match (target, restore) {
+        (Target::Latest, Some(restore)) => restore,
+        (_, Some(restore)) => format!("after the target or {restore}"),
+        (_, None) => "after the target".into(),
+    };
+    let mut notices = vec![
+        format!(
+            "All transactions committed {when} are discarded in every database of cluster '{}', including those \
+             committed while the restore runs.",
+            state.cluster
+        ),
+        "Clients are disconnected, and unlogged tables are emptied.".into(),
+        format!(
+            "The discarded history is archived as timeline {current}. 'tanist restore --undo' returns to it for at \
+             least {UNDO_HOURS} hours."
+        ),
+    ];
+    if matches!(target, Target::Name(_)) {
+        notices.push("If recovery does not find the restore point, nothing is changed.".into());
+    }
+    notices
+}
+
+/// Names the objects that need the operator's attention. Fails if an undo from the backup `newest` would.
+async fn affected_objects(
+    service: &BackupService,
+    pgbackrest: &Pgbackrest,
+    newest: &str,
+) -> BackupResult<Vec<String>> {
+    const TABLESPACES: &str = "SELECT oid FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '/%'";
+    let known = pgbackrest.tablespaces(newest).await?;
+    let sql = SqlConnection::connect(&service.local.site().dir, service.local.pg.config().port).await?;
+    let live = sql.column_within("list its tablespaces", TABLESPACES, ANSWER_LIMIT).await?;
+    if live.iter().any(|oid| known.iter().all(|space| space.oid.to_string() != *oid)) {
+        return Err(BackupError::NoUndo("a tablespace was created after the last backup".into()));
+    }
+    let query = format!(
+        "SELECT format(notice, string_agg(name, ', ' ORDER BY name)) FROM ( \
+           SELECT 'These logical slots are dropped: %s. Their subscribers keep the discarded changes, and must be \
+             initialized again.', slot_name::text FROM pg_replication_slots WHERE slot_type = 'logical' UNION ALL \
+           SELECT 'These subscriptions are disabled: %s. Their publishers do not send the discarded changes again.', \
+             subname::text FROM pg_subscription UNION ALL \
+           SELECT 'These roles of standby clusters are dropped: %s. Those clusters keep the discarded changes, and \
+             must be created again.', rolname::text FROM pg_roles WHERE starts_with(rolname, '{LINKS}_') \
+         ) AS objects (notice, name) GROUP BY notice ORDER BY notice"
+    );
+    Ok(sql.column_within("list its slots and subscriptions", &query, ANSWER_LIMIT).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restore_target_accepts_a_time_zone_name_unless_the_time_is_ambiguous() {
+        let expected = Timestamp::parse("2026-07-01T12:30:00.5Z").unwrap();
+        assert_eq!(parse_target("2026-07-01 14:30:00.5 Europe/Berlin"), Ok(Target::Time(expected)));
+        assert!(parse_target("2026-10-25 02:30 Europe/Berlin").is_err());
+    }
+}

@@ -1,0 +1,48 @@
+//! `/v1/restore`: checks and starts a restore in place.
+
+use std::time::Duration;
+
+use api::backups::{RestoreBody, RestoreSummary};
+use cluster::epoch::{Purpose, RestorePlan};
+
+use super::backups::require_repository;
+use crate::backups::calls;
+use crate::http::ApiState;
+use crate::http::reply::{HttpResult, Request, bad_request, coded_refusal, require_membership};
+use crate::operations::cutover_plan;
+
+/// The primary archives its last WAL, and the participants exchange their directories.
+const EXPECTED_PAUSE: Duration = Duration::from_secs(10);
+const USAGE: &str = r#"Send {"to": TARGET} or {"undo": true}"#;
+
+pub(crate) async fn restore_in_place(
+    api: ApiState,
+    request: Request<RestoreBody>,
+) -> HttpResult<RestoreSummary> {
+    require_membership(&api)?;
+    let (body, dispatcher) = (request.required_body(USAGE)?, &api.dispatcher);
+    if body.undo == body.to.is_some() || body.undo && body.timeline.is_some() {
+        return Err(bad_request("the request needs either a target or 'undo'", USAGE));
+    }
+    require_repository(&api.store.state())?;
+    let (term, mut cutover) =
+        cutover_plan::plan(dispatcher, Purpose::Restore(RestorePlan::default()), EXPECTED_PAUSE)
+            .map_err(coded_refusal)?;
+    let proposal =
+        calls::plan_restore(&dispatcher.backups, &cutover, body.clone()).await.map_err(coded_refusal)?;
+    let mut summary = RestoreSummary {
+        target: proposal.plan.describe(),
+        backup: proposal.plan.backup.clone(),
+        timeline: proposal.plan.history.timeline.0,
+        database_bytes: proposal.bytes,
+        members: cutover.participants().map(|member| member.node.clone()).collect(),
+        notices: proposal.notices,
+        operation: None,
+    };
+    if !body.dry_run {
+        cutover.purpose = Purpose::Restore(proposal.plan);
+        summary.operation =
+            Some(cutover_plan::start(dispatcher, term, cutover).await.map_err(coded_refusal)?);
+    }
+    Ok(summary)
+}
