@@ -3,6 +3,7 @@
 //! Each release is built from this repository's history, once, as `target/released/COMMIT/tanist`.
 //! `TANIST_E2E_RELEASED` names a directory to use instead of `target/released`.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -218,8 +219,14 @@ fn find_or_build(release: &Release) -> Option<PathBuf> {
 
 /// Builds the workspace in `source` into its own `target`, with the dependencies already compiled in `shared`.
 fn build(release: &Release, source: &Path, shared: &Path) {
+    request_current_features(source);
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["build", "--quiet", "--locked", "--package", release.package]).current_dir(source);
+    cargo
+        .args(["build", "--quiet", "--bin", "tanist", "--package", release.package, "--package", "xtask"])
+        .current_dir(source);
+    for setting in ["debug=false", "package.redb.opt-level=1", "package.redb.debug-assertions=false"] {
+        cargo.arg("--config").arg(format!("profile.dev.{setting}"));
+    }
     cargo.env("CARGO_TARGET_DIR", source.join("target")).env("CARGO_BUILD_BUILD_DIR", shared);
     // Cargo names artifacts by package, relative path and profile, so the old crates would overwrite the
     // current ones. A unique profile gives them different names.
@@ -228,7 +235,7 @@ fn build(release: &Release, source: &Path, shared: &Path) {
     for entry in fs::read_dir(source.join("crates")).unwrap() {
         let directory = entry.unwrap().file_name().into_string().unwrap();
         let package = if directory == "cli" { release.package } else { &directory };
-        for setting in [units.as_str(), "debug=false", "incremental=false"] {
+        for setting in [units.as_str(), "incremental=false"] {
             cargo.arg("--config").arg(format!("profile.dev.package.{package}.{setting}"));
         }
     }
@@ -239,6 +246,43 @@ fn build(release: &Release, source: &Path, shared: &Path) {
         }
     }
     run(&mut cargo);
+}
+
+/// Cargo reuses a compiled dependency only if its features are the same. This makes the release's `xtask`, which is
+/// not built, request the features that the current tests use. The locked versions do not change.
+fn request_current_features(source: &Path) {
+    let lock = fs::read_to_string(source.join("Cargo.lock")).unwrap();
+    let mut manifest = fs::read_to_string(source.join("xtask/Cargo.toml")).unwrap();
+    for (table, edges, prefix) in
+        [("dependencies", "normal,dev,no-proc-macro", ""), ("build-dependencies", "all", "syn v")]
+    {
+        let mut tree = Command::new(env!("CARGO"));
+        tree.args([
+            "tree",
+            "--locked",
+            "--workspace",
+            "--features=tanist/aws",
+            "--prefix=none",
+            "--format={p} {f}",
+            "--edges",
+            edges,
+        ]);
+        let tree = String::from_utf8(tree.output().unwrap().stdout).unwrap();
+        manifest += &format!("\n[target.'cfg(all())'.{table}]\n");
+        // Parentheses mark the project's own crates and repeated entries.
+        let lines: BTreeSet<_> =
+            tree.lines().filter(|line| line.starts_with(prefix) && !line.contains('(')).collect();
+        for (number, line) in lines.into_iter().enumerate() {
+            let [name, version, features] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
+            let (version, features) = (&version[1..], features.split_terminator(',').collect::<Vec<_>>());
+            if lock.contains(&format!("name = {name:?}\nversion = {version:?}")) {
+                manifest += &format!(
+                    "{table}{number} = {{ package = {name:?}, version = {version:?}, default-features = false, features = {features:?} }}\n"
+                );
+            }
+        }
+    }
+    fs::write(source.join("xtask/Cargo.toml"), manifest).unwrap();
 }
 
 fn run(command: &mut Command) {
