@@ -275,7 +275,8 @@ fn request_current_features(source: &Path) {
         for (number, line) in lines.into_iter().enumerate() {
             let [name, version, features] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
             let (version, features) = (&version[1..], features.split_terminator(',').collect::<Vec<_>>());
-            if lock.contains(&format!("name = {name:?}\nversion = {version:?}")) {
+            // The first release does not compile with the current features of crossterm.
+            if name != "crossterm" && lock.contains(&format!("name = {name:?}\nversion = {version:?}")) {
                 manifest += &format!(
                     "{table}{number} = {{ package = {name:?}, version = {version:?}, default-features = false, features = {features:?} }}\n"
                 );
