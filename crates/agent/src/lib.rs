@@ -19,7 +19,7 @@
 //! |---|---|
 //! | `start` | wiring |
 //! | `run`, `http` | the main loop; `/v1`, Patroni's API and the dashboard |
-//! | `operations` | the coordinator of certificate and password rotations |
+//! | `operations` | rotations; the background work of major upgrades and restores in place |
 //! | `dispatch`, `setup` | answers to other agents; init, join, adopt and release of a host |
 //! | `actions`, `membership` | the controller's actions; joining and leaving the cluster |
 //! | `security`, `standby_cluster` | certificates and secrets; the link to a source cluster |

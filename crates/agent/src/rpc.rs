@@ -7,16 +7,22 @@
 use std::time::Duration;
 
 use api::proxies::ProxyStatus;
+use api::upgrade::UpgradeBody;
 use bytes::Bytes;
 use cluster::backup::{BackupSettings, Job};
+use cluster::epoch::UpgradePlan;
 use cluster::standby_cluster::Source;
 use cluster::{NodeId, Settings};
 use peers::Peers;
+use postgres::upgrade_check::Needs;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::secret_rotation::state::{KnownSecrets, SecretSet, SecretsState, SetDigest};
+
+/// The timeout for a call that runs programs or removes many files. The transport allows a minute.
+pub const SLOW_CALL_LIMIT: Duration = Duration::from_secs(58);
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -74,6 +80,7 @@ pub enum PeerCall {
     SlotNames,
     Storage(StorageCall),
     Backup(BackupCall),
+    Cutover(CutoverCall),
     /// Stop trusting this CA, which the member does not use. Returns `true`.
     WithdrawCa(Fingerprint),
     /// Wraps `call`. The receiver refuses it if the operation step that began at `step_revision` has ended.
@@ -101,6 +108,45 @@ pub enum BackupCall {
     KeyFingerprint { file: String, salt: u64 },
     /// Makes the primary exempt a backup from expiry, or end the exemption. Returns a `Result<(), String>`.
     Hold { label: String, is_held: bool },
+    /// Makes the primary plan a restore in place. Returns a `Result<RestoreProposal, String>`.
+    PlanRestore(api::backups::RestoreBody),
+    /// Checks that a restored database fits beside the current one. Returns `null`, or an error with its code.
+    CheckRoom { bytes: u64 },
+}
+
+/// A call about a major upgrade or a restore in place.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum CutoverCall {
+    /// Returns a description of the receiver's background work, or `null`.
+    Progress,
+    /// Removes the files that the cutover `up_to` and earlier ones replaced. Returns whether there were any.
+    RemoveOld {
+        up_to: u64,
+    },
+    Upgrade(UpgradeCall),
+}
+
+/// All of these except `CheckHost` go to the primary. The first three return an `api::upgrade::UpgradeCheck`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum UpgradeCall {
+    Check(UpgradeBody),
+    ShowCheck(u64),
+    /// Starts the upgrade that has passed this check.
+    Start(u64),
+    /// Returns the receiver's `postgres::upgrade_check::HostFindings`.
+    CheckHost {
+        plan: UpgradePlan,
+        needs: Box<Needs>,
+    },
+    /// Returns a list of `api::upgrade::ExtensionUpdate`.
+    ExtensionUpdates,
+    /// Returns `null`.
+    UpdateExtension {
+        database: String,
+        name: String,
+    },
 }
 
 /// A step in checking a repository. The probe file shows whether a directory is shared.

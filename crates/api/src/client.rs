@@ -20,7 +20,7 @@ pub use connect::{TlsTrust, is_loopback};
 
 /// Timeout for one agent's response.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);
-/// Timeout for a request that may have to wait for the backup repository.
+/// Timeout for a request that may have to wait for the backup repository, or for other slow work.
 pub const REPOSITORY_ANSWER_LIMIT: Duration = Duration::from_secs(75);
 /// Timeout for connecting, including the TLS handshake.
 pub const CONNECT_LIMIT: Duration = Duration::from_secs(3);
@@ -174,8 +174,7 @@ impl Client {
     pub async fn call<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, ClientError> {
         let mutates = call.method != "GET";
         let endpoint = Endpoint::find(call.method, call.target.split('?').next().unwrap_or_default());
-        let limit =
-            if endpoint.is_some_and(|e| e.reads_repository) { REPOSITORY_ANSWER_LIMIT } else { ANSWER_LIMIT };
+        let limit = if endpoint.is_some_and(|e| e.is_slow) { REPOSITORY_ANSWER_LIMIT } else { ANSWER_LIMIT };
         let mut cause = None;
         for url in &self.urls {
             // After a failed connection attempt it is safe to try the next agent, because nothing was sent.

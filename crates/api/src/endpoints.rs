@@ -20,7 +20,7 @@ use std::marker::PhantomData;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
-use crate::backups::{BackupBody, BackupHold, BackupList, BackupRun};
+use crate::backups::{BackupBody, BackupHold, BackupList, BackupRun, RestoreBody, RestoreSummary};
 use crate::certificates::{self, ProxyCertificate, RotateCertificatesBody, RotateSecretsBody};
 use crate::diagnostics::Diagnostics;
 use crate::history::HistoryEntry;
@@ -34,6 +34,7 @@ use crate::requests::{
 use crate::settings;
 use crate::standby::{FollowBody, LinkBody, PromoteBody, StandbyLink};
 use crate::status::Status;
+use crate::upgrade::{ExtensionUpdate, StartUpgradeBody, UpgradeBody, UpgradeCheck};
 use AccessRole::{Anonymous, Reader};
 
 /// The access level that a request has, or that a route requires.
@@ -64,8 +65,8 @@ pub struct Endpoint {
     pub over_rds: bool,
     /// Whether the agent briefly holds the request until it has caught up with the cluster. By default it does.
     pub waits: bool,
-    /// Whether the agent may access the backup repository before it responds.
-    pub(crate) reads_repository: bool,
+    /// Whether the agent may do slow work before it responds, such as reading the backup repository.
+    pub(crate) is_slow: bool,
     pub(crate) summary: &'static str,
     pub(crate) query: Option<(&'static str, SchemaFn)>,
     pub(crate) body: Option<SchemaFn>,
@@ -147,7 +148,7 @@ macro_rules! endpoints {
                 access: AccessRole::Admin,
                 over_rds: false,
                 waits: true,
-                reads_repository: false,
+                is_slow: false,
                 summary: $summary.trim_ascii(),
                 query: first!($(Some((stringify!($query), SchemaGenerator::subschema_for::<$query_type>)),)? None),
                 body: first!($(Some(SchemaGenerator::subschema_for::<$body>),)? None),
@@ -200,7 +201,7 @@ endpoints! {
     /// Returns the cluster settings.
     show_settings: GET "/v1/settings" -> settings::SettingsDocument { access: Reader };
     /// Replaces the cluster settings.
-    set_settings: PUT "/v1/settings" (settings::SettingsBody) -> settings::SettingsOutcome { reads_repository: true };
+    set_settings: PUT "/v1/settings" (settings::SettingsBody) -> settings::SettingsOutcome { is_slow: true };
     /// Replaces the failover policy of an RDS cluster.
     set_rds_policy: PUT "/v1/rds/policy" (cluster::rds::Policy) -> CommandOutcome { over_rds: true };
 
@@ -230,19 +231,34 @@ endpoints! {
     new_store: POST "/v1/store/new" (NewStoreBody) -> CommandOutcome { waits: false };
 
     /// Reads the backup repository and returns its backups, the periods that can be restored, and any gaps.
-    list_backups: GET "/v1/backups" -> BackupList { access: Reader, reads_repository: true };
+    list_backups: GET "/v1/backups" -> BackupList { access: Reader, is_slow: true };
     /// Requests a backup.
     start_backup: POST "/v1/backups/runs" (BackupBody) -> BackupRun;
     /// Returns the progress or result of a backup.
     show_backup_run: GET "/v1/backups/runs/{id}" [id] -> BackupRun { access: Reader };
     /// Exempts a backup from expiry.
-    hold_backup: PUT "/v1/backups/holds/{label}" [label] -> BackupHold { reads_repository: true };
+    hold_backup: PUT "/v1/backups/holds/{label}" [label] -> BackupHold { is_slow: true };
     /// Lets a held backup expire again.
-    release_backup: DELETE "/v1/backups/holds/{label}" [label] -> BackupHold { reads_repository: true };
+    release_backup: DELETE "/v1/backups/holds/{label}" [label] -> BackupHold { is_slow: true };
     /// Requests a restore test.
     start_restore_test: POST "/v1/backups/restore-tests" -> BackupRun;
     /// Returns the progress or result of a restore test.
     show_restore_test: GET "/v1/backups/restore-tests/{id}" [id] -> BackupRun { access: Reader };
+    /// Starts a restore in place or its undo, which discards commits. Follow it as the operation `restore-in-place`.
+    restore_in_place: POST "/v1/restore" (RestoreBody) -> RestoreSummary { is_slow: true };
+
+    /// Starts the checks and the rehearsal of a major upgrade. They change nothing.
+    check_upgrade: POST "/v1/upgrade/checks" (UpgradeBody) -> UpgradeCheck;
+    /// Returns the progress or result of the checks.
+    show_upgrade_check: GET "/v1/upgrade/checks/{id}" [id] -> UpgradeCheck;
+    /// Starts the major upgrade whose checks have passed.
+    start_upgrade: POST "/v1/upgrade" (StartUpgradeBody) -> UpgradeCheck { is_slow: true };
+    /// Returns the extensions that are not at their default version.
+    list_extension_updates: GET "/v1/upgrade/extensions" -> Vec<ExtensionUpdate> { is_slow: true };
+    /// Updates an extension in one database to its default version.
+    update_extension: POST "/v1/upgrade/extensions" (ExtensionUpdate) -> CommandOutcome { is_slow: true };
+    /// Removes the data directories that major upgrades and restores in place have replaced.
+    remove_old_data: DELETE "/v1/old-data" -> CommandOutcome { is_slow: true };
 
     /// Adds a member.
     add_member: POST "/v1/members" (MemberBody) -> CommandOutcome { over_rds: true };

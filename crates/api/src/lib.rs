@@ -24,6 +24,7 @@ pub mod standby;
 pub mod status;
 pub mod times;
 pub mod units;
+pub mod upgrade;
 pub mod verifier;
 
 pub use client::{Client, ClientError, TlsTrust};

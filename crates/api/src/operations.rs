@@ -61,8 +61,12 @@ pub struct OperationList {
 pub struct OperationStatus {
     /// The kind, which also identifies a running operation.
     pub kind: OperationKind,
+    /// The revision that started a rotation, a major upgrade or a restore in place; null for other kinds.
+    pub id: Option<u64>,
     /// Description of the current step; null once the operation has ended.
     pub step: Option<String>,
+    /// What the members are doing in this step of a major upgrade or a restore in place.
+    pub detail: Option<String>,
     /// Null while the operation is running.
     pub outcome: Option<Outcome>,
     /// Why the operation is held up, or why it did not complete.

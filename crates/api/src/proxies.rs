@@ -51,6 +51,9 @@ pub struct ProxyStatus {
     /// Why a member's proxy has not applied all of the cluster's proxy settings; absent if it has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings_pending: Option<String>,
+    /// How long the proxy holds a client before one of its timeouts expires, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hold_ms: Option<u64>,
 }
 
 /// Clients of one application that are pinned for the same reason.

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use api::certificates::HostCertificate;
 use bytes::Bytes;
 use cluster::{ClusterState, NodeId, Settings};
+use futures_util::future::BoxFuture;
 use postgres::{LocalServer, Validation};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -16,7 +18,7 @@ use super::storage;
 use crate::backups::{self, service::BackupService};
 use crate::base::clock::SUBMIT_LIMIT;
 use crate::membership::force_new_store;
-use crate::rpc::{CallResult, PeerCall, call_agent, to_answer};
+use crate::rpc::{CallResult, CutoverCall, PeerCall, call_agent, call_agent_within, to_answer};
 use crate::security::certificates::CertificateManager;
 use crate::security::secrets::SecretManager;
 use crate::settings::proxy;
@@ -33,6 +35,8 @@ pub(crate) struct Dispatcher {
     pub backups: Arc<BackupService>,
     pub runtime: tokio::runtime::Handle,
     pub check_proxy: proxy::ProxySettingsCheck,
+    /// A callback, because these calls are answered by `operations`, which uses the dispatcher.
+    pub answer_cutover: fn(Dispatcher, CutoverCall) -> BoxFuture<'static, CallResult>,
 }
 
 impl Dispatcher {
@@ -56,6 +60,26 @@ impl Dispatcher {
         }
         let member = state.members.get(node).ok_or("no longer a cluster member")?;
         call_agent(&self.certificates.peers, &member.addresses.peers, call).await
+    }
+
+    /// As [`Self::call_member`], for a call that may take up to `limit`.
+    pub async fn call_member_within<T: DeserializeOwned>(
+        &self,
+        state: &ClusterState,
+        node: &NodeId,
+        call: &PeerCall,
+        limit: Duration,
+    ) -> Result<T, String> {
+        match state.members.get(node).filter(|_| *node != self.certificates.config.name) {
+            Some(other) => {
+                call_agent_within(&self.certificates.peers, &other.addresses.peers, call, limit).await
+            }
+            None => {
+                let answer = timeout(limit, self.call_member(state, node, call)).await;
+                answer
+                    .map_err(|_| format!("the request timed out after {limit:?}, and may still be running"))?
+            }
+        }
     }
 
     pub async fn answer_to(&self, from: &NodeId, call: &PeerCall) -> CallResult {
@@ -136,6 +160,10 @@ impl Dispatcher {
                     .await
             }
             PeerCall::Backup(asked) => backups::calls::answer(self.backups.clone(), asked.clone()).await,
+            PeerCall::Cutover(asked) => {
+                let answering = (self.answer_cutover)(self.clone(), asked.clone());
+                self.runtime.spawn(answering).await.map_err(|e| e.to_string())?
+            }
             PeerCall::Settings(settings) => self.validate_settings(settings).await,
             PeerCall::Follow { founder } => force_new_store::agree(founder).map(|()| Value::from(true)),
         }

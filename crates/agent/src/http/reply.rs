@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use cluster::command::{Change, Command, MemberState};
-use cluster::{ClusterState, NodeId};
+use cluster::{ClusterState, CodedError, NodeId};
 use failover::forecast::ForecastError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -35,6 +35,12 @@ pub fn conflict(code: &str, what: &str, advice: &str) -> Response {
 /// As [`conflict`], and assures the operator that nothing was changed.
 pub fn refuse(code: &str, what: &str, advice: &str) -> Response {
     conflict(code, what, &format!("Nothing was changed. {advice}"))
+}
+
+/// As [`conflict`], for a message that has its code and remedy.
+pub fn coded_refusal(why: CodedError) -> Response {
+    let (what, advice) = why.fact_and_remedy("Check 'tanist status'");
+    conflict(why.code().unwrap_or("TAN1121"), what, advice)
 }
 
 /// Refuses a request that is malformed.

@@ -14,6 +14,7 @@ mod new_store;
 mod operation_list;
 pub(crate) mod operations;
 pub(crate) mod rds;
+mod restore;
 mod secrets;
 mod session;
 pub(crate) mod settings;
@@ -23,6 +24,7 @@ mod status;
 pub(crate) mod switchover;
 mod tags;
 mod timeline;
+mod upgrade;
 
 use std::marker::PhantomData;
 
@@ -35,8 +37,8 @@ use axum::routing::{MethodFilter, MethodRouter, on};
 
 use self::{
     backups::*, certificates::*, diagnostics::*, drill::*, events::*, join_tokens::*, members::*,
-    new_store::*, operation_list::*, operations::*, rds::*, secrets::*, session::*, settings::*, site::*,
-    stats::*, status::*, switchover::*, tags::*,
+    new_store::*, operation_list::*, operations::*, rds::*, restore::*, secrets::*, session::*, settings::*,
+    site::*, stats::*, status::*, switchover::*, tags::*, upgrade::*,
 };
 use super::ApiState;
 use super::reply::{HttpResult, Reply, Request};

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use cluster::command::Trigger;
 use cluster::election_state::RebuildMethod;
+use cluster::epoch::Purpose;
 use cluster::rds::step::FleetChange;
 use cluster::reason::{CATCHING_UP, CAUGHT_UP, REBUILDING, after_rebuild, sync_standbys};
 use cluster::state::HistoryEvent;
@@ -66,6 +67,8 @@ struct Fold<'a> {
     lines: Vec<Option<String>>,
     now_ms: u64,
     change: Option<PrimaryChange<'a>>,
+    /// The major upgrade or restore in place that has caused `change`.
+    epoch: Option<(Start, &'a Purpose)>,
     switchover: Option<SwitchoverRequest<'a>>,
     /// The latest synchronous standbys; `None` until an event names them.
     sync: Option<&'a SyncRule>,
@@ -88,8 +91,10 @@ impl<'a> Fold<'a> {
             Reason::TermBegan { trigger, old_leader: Some(from) } => {
                 self.change =
                     Some(PrimaryChange { start, term: event.term, from, trigger, sync_before: self.sync });
+                self.epoch = None;
                 self.returning.clear();
             }
+            Reason::EpochBegan(purpose) => self.epoch = Some((start, purpose)),
             Reason::Elected { rule, .. } => {
                 self.sync = Some(rule);
                 if self.change.as_ref().is_some_and(|change| change.term == event.term) {
@@ -200,11 +205,15 @@ impl<'a> Fold<'a> {
             self.returning.extend(sync_before.into_iter().flat_map(SyncRule::standbys).map(|m| &m.node));
         }
         let took = span(elapsed_ms);
-        let mut parts = vec![match (planned, from == to) {
-            (true, false) => format!("switchover from {from} to {to} completed in {took}"),
-            (true, true) => format!("primary {to} restarted in place in {took}"),
-            (false, false) => format!("failover from {from} to {to} completed in {took}: {trigger}"),
-            (false, true) => format!("primary {to} re-elected in {took}: {trigger}"),
+        let mut parts = vec![match (self.epoch.take(), planned, from == to) {
+            (Some((began, purpose)), ..) => {
+                self.finish(began);
+                format!("the {purpose} took effect, with {to} as the primary")
+            }
+            (None, true, false) => format!("switchover from {from} to {to} completed in {took}"),
+            (None, true, true) => format!("primary {to} restarted in place in {took}"),
+            (None, false, false) => format!("failover from {from} to {to} completed in {took}: {trigger}"),
+            (None, false, true) => format!("primary {to} re-elected in {took}: {trigger}"),
         }];
         if request.is_some() && !planned {
             parts.push("the requested switchover did not complete".to_string());

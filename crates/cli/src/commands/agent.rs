@@ -56,5 +56,7 @@ fn exit_if_changed(config: &HostConfig, file: &Path) {
 
 fn runtime(name: &str, threads: usize) -> Result<Runtime> {
     let mut builder = Builder::new_multi_thread();
+    // Child programs die with the thread that started them, and `block_in_place` can retire any worker.
+    builder.thread_keep_alive(Duration::from_secs(u32::MAX.into()));
     Ok(builder.thread_name(name).worker_threads(threads).enable_all().build()?)
 }

@@ -24,6 +24,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "pause",
             "resume",
             "schedule",
+            "upgrade",
             "operation",
         ],
     ),

@@ -48,6 +48,7 @@ mod status;
 mod steer;
 mod switchover;
 mod top;
+mod upgrade;
 mod witness;
 
 use std::process::ExitCode;
@@ -167,6 +168,11 @@ commands! {
     /// List, follow or cancel switchovers, restarts, rotations and other operations.
     #[command(subcommand)]
     Operation => operation in block_on,
+    /// Upgrade PostgreSQL to a new major version.
+    ///
+    /// Install the new version on every data member first. The command checks each host, rehearses on a copy of the
+    /// schema, and states how long writes will pause before it asks for confirmation.
+    Upgrade => upgrade in block_on,
     /// Re-clone the data directory of a standby.
     Reinit => reinit in block_on,
     /// Take or list backups, or test a restore.
@@ -174,7 +180,7 @@ commands! {
     /// Turn backups on with 'tanist settings set backup.repository=DIRECTORY'.
     #[command(subcommand)]
     Backup => backup in block_on,
-    /// Create a cluster on this host from a backup, at a point in time.
+    /// Restore to a point in time, as a new cluster or in place.
     Restore => restore in block_on,
     /// Show or change cluster settings, PostgreSQL parameters and access rules.
     #[command(subcommand)]

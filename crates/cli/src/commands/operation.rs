@@ -12,9 +12,9 @@ use itertools::Itertools as _;
 use crate::globals::Globals;
 use crate::output::{self, print_done};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long `follow` tolerates agents that do not answer, as during a restart.
-const OUTAGE_LIMIT: Duration = Duration::from_secs(60);
+pub(super) const OUTAGE_LIMIT: Duration = Duration::from_secs(60);
 
 #[derive(clap::Subcommand)]
 pub enum Args {
@@ -26,7 +26,7 @@ pub enum Args {
         #[arg(value_parser = parse_kind)]
         kind: OperationKind,
     },
-    /// Cancel a switchover, a restart or a rotation.
+    /// Cancel a switchover, a restart, a rotation, a major upgrade or a restore in place.
     Cancel {
         /// Kind of the operation, as shown by 'tanist operation list'.
         #[arg(value_parser = parse_kind)]
@@ -49,11 +49,33 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
                 if list.operations.is_empty() { "No operation has run." } else { &table },
             )
         }
-        Args::Follow { kind } => follow(*kind, globals).await,
+        Args::Follow { kind } => {
+            let ended = follow(*kind, None, globals).await?;
+            output::finish(globals.json, &ended, &format!("{kind}: {}", describe(&ended)))
+        }
         Args::Cancel { kind } => {
             print_done(&globals.client()?.call(endpoints::cancel_operation(kind)).await?, globals.json)
         }
     }
+}
+
+/// Prints the steps of the major upgrade or restore in place `id`. Fails unless it completes.
+pub(super) async fn follow_cutover(
+    kind: OperationKind,
+    id: u64,
+    globals: &Globals,
+) -> Result<OperationStatus> {
+    globals.print_text(&format!(
+        "Started. Interrupting this command does not stop it; 'tanist operation cancel {kind}' does."
+    ));
+    follow(kind, Some(id), globals).await
+}
+
+pub(super) async fn remove_old_files(globals: &Globals) -> Result<ExitCode> {
+    globals.confirm(
+        "This removes the files that major upgrades and restores in place have replaced, on all members",
+    )?;
+    print_done(&globals.client()?.call(endpoints::remove_old_data()).await?, globals.json)
 }
 
 fn parse_kind(name: &str) -> Result<OperationKind, String> {
@@ -66,29 +88,46 @@ async fn list(globals: &Globals) -> Result<OperationList> {
     Ok(globals.client()?.best(endpoints::list_operations(), |list| list.revision).await?)
 }
 
-async fn follow(kind: OperationKind, globals: &Globals) -> Result<ExitCode> {
-    let (mut newest, mut answered, mut shown) = (list(globals).await?, Instant::now(), String::new());
+/// Returns the operations as of `revision` or later, as soon as an agent provides them.
+async fn list_since(revision: u64, globals: &Globals) -> Result<OperationList> {
+    let began = Instant::now();
     loop {
-        let Some(operation) = newest.operations.iter().find(|operation| operation.kind == kind) else {
+        match list(globals).await {
+            Ok(list) if list.revision >= revision => return Ok(list),
+            _ if began.elapsed() < OUTAGE_LIMIT => tokio::time::sleep(POLL_INTERVAL).await,
+            Ok(_) => {
+                bail!("TAN0201: no agent knows the outcome of the operation. Check 'tanist operation list'")
+            }
+            Err(why) => bail!("{why}. The operation may still be running; check 'tanist operation list'"),
+        }
+    }
+}
+
+/// Follows the operation `id`, or else the latest one of this kind.
+async fn follow(kind: OperationKind, id: Option<u64>, globals: &Globals) -> Result<OperationStatus> {
+    let mut newest = if let Some(id) = id { list_since(id, globals).await? } else { list(globals).await? };
+    let mut shown: Option<OperationStatus> = None;
+    loop {
+        let Some(mut operation) = newest.operations.into_iter().find(|operation| operation.kind == kind)
+        else {
             bail!("TAN0134: no {kind} is on record. See 'tanist operation list'");
         };
-        let line = format!("{kind}: {}", describe(operation));
+        if id.is_some() && operation.id != id {
+            bail!("TAN0134: the {kind} has ended, and another has started. See 'tanist history'");
+        }
+        // The detail is missing whenever a member is slow to report it.
+        let same_step = shown.as_ref().filter(|shown| shown.step == operation.step);
+        operation.detail = operation.detail.take().or_else(|| same_step?.detail.clone());
+        let line = format!("{kind}: {}", describe(&operation));
         match operation.outcome {
-            Some(Outcome::Completed) => return output::finish(globals.json, operation, &line),
+            Some(Outcome::Completed) => return Ok(operation),
             Some(_) => bail!("TAN0134: {line}. See 'tanist history'"),
-            None if line != shown && !globals.json => output::print(&line),
+            None if shown.as_ref() != Some(&operation) => globals.print_text(&line),
             None => {}
         }
-        shown = line;
+        shown = Some(operation);
         tokio::time::sleep(POLL_INTERVAL).await;
-        match list(globals).await {
-            Ok(list) => {
-                (newest, answered) =
-                    (std::cmp::max_by_key(newest, list, |list| list.revision), Instant::now())
-            }
-            Err(why) if answered.elapsed() > OUTAGE_LIMIT => return Err(why),
-            Err(_) => {}
-        }
+        newest = list_since(newest.revision, globals).await?;
     }
 }
 
@@ -98,5 +137,10 @@ fn describe(operation: &OperationStatus) -> String {
     let time = operation.at_ms.map(|at_ms| format!(" at {}", output::Clock::local().date_time(at_ms)));
     state
         + &time.unwrap_or_default()
-        + &operation.error.as_ref().map(|why| format!(" ({why})")).unwrap_or_default()
+        + &operation
+            .error
+            .as_ref()
+            .or(operation.detail.as_ref())
+            .map(|why| format!(" ({why})"))
+            .unwrap_or_default()
 }

@@ -166,7 +166,7 @@ async fn own_server(
 ) -> Diagnostics {
     let asked = async {
         let dir = server_dir(&config)?;
-        let programs = Programs::find(&postgres.bin_dir)?;
+        let programs = Programs::for_member(&config.data_dir, &postgres.bin_dir)?;
         let beyond = postgres.listen.iter().any(|a| !is_loopback(a));
         let foreign = server::foreign_hba(&dir, beyond, &lines, RunAs::for_server()?)?;
         let file = dir.conf("pg_hba.conf").display().to_string();

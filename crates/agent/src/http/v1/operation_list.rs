@@ -12,14 +12,18 @@ use crate::http::idempotent::unchanged;
 use crate::http::reply::{
     CommandResult, HttpResult, Request, bad_request, done, require_membership, submit, submit_refusal,
 };
+use crate::operations::cutover;
 
 pub(crate) async fn list_operations(api: ApiState, _: Request) -> HttpResult<OperationList> {
     require_membership(&api)?;
     let state = api.store.state();
-    let status = |kind| {
+    let detail = cutover::progress(&api.dispatcher, &state).await;
+    let status = |kind: OperationKind| {
         let progress = state.progress(kind)?;
         Some(OperationStatus {
             kind,
+            id: state.operations.get(&kind).map(|operation| operation.id),
+            detail: detail.clone().filter(|_| kind.is_cutover() && progress.step.is_some()),
             step: progress.step,
             outcome: progress.outcome,
             error: progress.error,
@@ -47,7 +51,7 @@ pub(crate) async fn cancel_operation(api: ApiState, kind: String, request: Reque
         SiteDemotion | SitePromotion | Backup | RestoreTest => {
             Err(submit_refusal(store::SubmitError::Refused(CommandRefusal::CannotCancel(kind))))
         }
-        CertificateRenewal | CaRotation | PasswordRotation => {
+        CertificateRenewal | CaRotation | PasswordRotation | MajorUpgrade | RestoreInPlace => {
             let state = submit(&api, Change::Operation(kind, OperationChange::Cancel)).await?;
             Ok(done(&state, format!("canceling the {kind}"), false))
         }

@@ -77,7 +77,7 @@ fn mark(reason: &Reason) -> (&'static str, Option<String>) {
         R::TagsChanged { node, .. } => ("member", Some(node)),
         R::Invited(n) | R::Redeemed(n) => ("member", Some(n)),
         R::Maintenance { node, .. } => ("maintenance", Some(node)),
-        R::RestartAsked { .. } | R::RestartCancelled { .. } => ("restart", None),
+        R::RestartAsked { .. } | R::RestartCancelled { .. } | R::EpochBegan(_) => ("restart", None),
         R::Restarted(n) => ("restart", Some(n)),
         R::Planned(_) | R::Unplanned { .. } => ("plan", None),
         R::Incident(Incident { subject: IncidentSubject::Standby(n), .. }) => ("member", Some(n)),

@@ -32,6 +32,9 @@ pub const EXAMPLES: &[(&str, &str)] = &[
     ("End maintenance early", "tanist maintenance db2 off"),
     ("Pause automatic failover for 30 minutes", "tanist pause --for 30m"),
     ("Cancel scheduled operation 3", "tanist schedule cancel 3"),
+    ("Check and rehearse an upgrade to PostgreSQL 18", "tanist upgrade --to 18 --dry-run"),
+    ("Upgrade with programs in an unusual location", "tanist upgrade --to 18 --pg-bin /opt/pg18/bin"),
+    ("Remove the files of the previous version", "tanist upgrade --remove-old"),
     ("Show what is running", "tanist operation list"),
     ("Wait for a rolling restart to end", "tanist operation follow restart"),
     ("Roll back a CA rotation that cannot reach a member", "tanist operation cancel ca-rotation"),
@@ -61,6 +64,10 @@ pub const EXAMPLES: &[(&str, &str)] = &[
     (
         "List the backups of a cluster that is gone",
         "tanist backup list --repository s3://backups/shop --credentials-file s3.env",
+    ),
+    (
+        "Take the running cluster back to a restore point",
+        "tanist restore --in-place --to name:before-migration",
     ),
     ("Verify the repository and test a restore", "tanist backup verify"),
     (

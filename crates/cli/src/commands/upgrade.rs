@@ -1,0 +1,158 @@
+//! `upgrade`: a major upgrade of PostgreSQL, and the tasks that are left to the operator afterward.
+
+use std::process::ExitCode;
+use std::time::Instant;
+
+use anyhow::{Result, bail};
+use api::upgrade::{CHECK_EXPIRED, StartUpgradeBody, UpgradeBody, UpgradeCheck};
+use api::{Client, ClientError, endpoints};
+use cluster::operation::OperationKind;
+use serde_json::json;
+
+use super::operation::{OUTAGE_LIMIT, POLL_INTERVAL, follow_cutover, remove_old_files};
+use crate::globals::Globals;
+use crate::output::{self, sentence, span};
+
+/// The flags that apply only with `--to`.
+const UPGRADE_FLAGS: [&str; 6] =
+    ["pg_bin", "accept_pause", "skip_unreachable", "drop_slots", "detach_standby_clusters", "no_wait"];
+
+#[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("task").required(true))]
+pub struct Args {
+    /// Upgrade to this major version, such as 18.
+    #[arg(long, group = "task", value_name = "MAJOR")]
+    to: Option<u32>,
+    /// Directory of the new programs on every data member [default: search the usual locations].
+    #[arg(long, value_name = "DIR")]
+    pg_bin: Option<String>,
+    /// Show what would happen without changing anything.
+    #[arg(long, conflicts_with = "remove_old")]
+    dry_run: bool,
+    /// Proceed even if the pause may outlast the timeouts of the proxies.
+    #[arg(long)]
+    accept_pause: bool,
+    /// Proceed without unreachable members, which are re-cloned when they return.
+    #[arg(long)]
+    skip_unreachable: bool,
+    /// Proceed although logical replication slots are lost, as they are from versions before 17.
+    #[arg(long)]
+    drop_slots: bool,
+    /// Proceed although standby clusters must be created again.
+    #[arg(long)]
+    detach_standby_clusters: bool,
+    /// Return once the checks have passed and the upgrade has started.
+    #[arg(long)]
+    no_wait: bool,
+    /// Update the extensions in all databases to their default versions.
+    #[arg(long, group = "task", conflicts_with_all = UPGRADE_FLAGS)]
+    update_extensions: bool,
+    /// Remove the files of the previous version from all members.
+    #[arg(long, group = "task", conflicts_with_all = UPGRADE_FLAGS)]
+    remove_old: bool,
+}
+
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    match args.to {
+        Some(to) => upgrade(args, to, globals).await,
+        None if args.remove_old => remove_old_files(globals).await,
+        None => update_extensions(args.dry_run, globals).await,
+    }
+}
+
+async fn upgrade(args: &Args, to: u32, globals: &Globals) -> Result<ExitCode> {
+    let Args { accept_pause, skip_unreachable, drop_slots, detach_standby_clusters, .. } = *args;
+    let pg_bin = args.pg_bin.clone();
+    let body =
+        UpgradeBody { to, pg_bin, accept_pause, skip_unreachable, drop_slots, detach_standby_clusters };
+    let client = globals.client()?;
+    let mut check = wait_for_check(&client, &body, globals).await?;
+    let finish = |check: &UpgradeCheck, changed: bool, said: String| {
+        let mut document = output::with_changed(check, changed)?;
+        document["dry_run"] = args.dry_run.into();
+        document["said"] = said.as_str().into();
+        output::finish(globals.json, &document, &sentence(&said))
+    };
+    if !check.refusals.is_empty() {
+        bail!("{}\nNothing was changed.", check.refusals.join("\n"));
+    }
+    if check.from == to {
+        return finish(&check, false, format!("the cluster already runs PostgreSQL {to}"));
+    }
+    let what = format!("from PostgreSQL {} to {to}", check.from);
+    if check.operation.is_none() {
+        globals.print_text(&describe(&check));
+        if args.dry_run {
+            return finish(&check, false, format!("the cluster can be upgraded {what}"));
+        }
+        globals.confirm(&format!("The upgrade {what} cannot be undone once it has taken effect"))?;
+        check = client.call(endpoints::start_upgrade(&StartUpgradeBody { check: check.id })).await?;
+    }
+    let Some(id) = check.operation.filter(|_| !args.no_wait && !args.dry_run) else {
+        let said = format!("the upgrade {what} is running; see 'tanist operation follow major-upgrade'");
+        return finish(&check, !args.dry_run, said);
+    };
+    if let Some(problem) = follow_cutover(OperationKind::MajorUpgrade, id, globals).await?.error {
+        globals.print_text(&format!("Warning: {problem}."));
+        check.warnings.push(problem);
+    }
+    let status = finish(&check, true, format!("upgraded {what}"));
+    if !check.extension_updates.is_empty() {
+        globals.print_text("Update the extensions with 'tanist upgrade --update-extensions'.");
+    }
+    globals.print_text("Remove the old files with 'tanist upgrade --remove-old'.");
+    status
+}
+
+/// Starts the checks, and prints their steps until they end.
+async fn wait_for_check(client: &Client, body: &UpgradeBody, globals: &Globals) -> Result<UpgradeCheck> {
+    let mut check = client.call(endpoints::check_upgrade(body)).await?;
+    let (mut answered, mut shown) = (Instant::now(), String::new());
+    while let Some(step) = check.step.clone() {
+        if step != shown {
+            globals.print_text(&sentence(&step));
+        }
+        shown = step;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        match client.call(endpoints::show_upgrade_check(check.id)).await {
+            Ok(now) => (check, answered) = (now, Instant::now()),
+            Err(ClientError::Refused(why)) if why.code == CHECK_EXPIRED => bail!(ClientError::Refused(why)),
+            Err(why) if answered.elapsed() > OUTAGE_LIMIT => bail!(why),
+            Err(_) => {}
+        }
+    }
+    Ok(check)
+}
+
+fn describe(check: &UpgradeCheck) -> String {
+    let mut lines = vec![format!(
+        "Expected pause: {}. Proxies hold clients for {}, and the upgrade is rolled back after {}.",
+        span(check.expected_pause_ms.unwrap_or_default()),
+        span(check.hold_ms),
+        span(check.pause_limit_ms.unwrap_or_default()),
+    )];
+    lines.extend(check.extension_updates.iter().map(|update| format!("To update afterward: {update}.")));
+    lines.extend(check.warnings.iter().map(|warning| format!("Warning: {warning}.")));
+    lines.join("\n")
+}
+
+async fn update_extensions(dry_run: bool, globals: &Globals) -> Result<ExitCode> {
+    let client = globals.client()?;
+    let (updates, mut failures) = (client.call(endpoints::list_extension_updates()).await?, Vec::new());
+    for update in &updates {
+        globals.print_text(&format!("{} {update}.", if dry_run { "Would update" } else { "Updating" }));
+        // One extension that cannot be updated must not hold up the others.
+        if !dry_run && let Err(why) = client.call(endpoints::update_extension(update)).await {
+            failures.push(why.to_string());
+        }
+    }
+    if !failures.is_empty() {
+        bail!(failures.join("\n"));
+    }
+    let changed = !dry_run && !updates.is_empty();
+    let said =
+        if changed || updates.is_empty() { "all extensions are up to date" } else { "nothing was changed" };
+    let document =
+        json!({ "said": said, "changed": changed, "dry_run": dry_run, "extension_updates": updates });
+    output::finish(globals.json, &document, &sentence(said))
+}

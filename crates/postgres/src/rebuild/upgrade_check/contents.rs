@@ -1,0 +1,111 @@
+//! Lists what the primary's databases contain, as far as it matters to a major upgrade.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::client::Client;
+use crate::blocking::off_loop;
+use crate::error::Result;
+use crate::instance::Instance;
+use crate::rebuild::space::tree_bytes;
+use crate::sql::DATABASE;
+
+const SERVER: &str = "SELECT
+    ARRAY(SELECT json_build_object('name', datname) FROM pg_database
+        WHERE datallowconn AND datconnlimit <> -2 ORDER BY datname) AS databases,
+    ARRAY(SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary) AS logical_slots,
+    ARRAY(SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT active) AS idle_logical_slots,
+    ARRAY(SELECT slot_name FROM pg_replication_slots
+        WHERE slot_type = 'physical' AND NOT temporary AND slot_name !~ '^tanist_') AS other_physical_slots,
+    ARRAY(SELECT subname FROM pg_subscription) AS subscriptions,
+    ARRAY(SELECT gid FROM pg_prepared_xacts) AS prepared_transactions,
+    ARRAY(SELECT rolname FROM pg_roles WHERE rolname ~ '^tanist_link_' AND rolcanlogin) AS link_roles,
+    current_setting('archive_mode') <> 'off' AS archives,
+    (SELECT json_object_agg(name, default_version) FROM pg_available_extensions) AS default_versions";
+
+/// OIDs from 16384 on belong to objects that were created after `initdb`. `datlocprovider` is new in PostgreSQL 15.
+const CONTENTS: &str = "SELECT datname AS name, dattablespace::text AS tablespace, provider = 'c' AS uses_libc,
+    provider = 'i' OR EXISTS (SELECT FROM pg_collation WHERE collprovider = 'i' AND oid IN (
+        SELECT unnest(indcollation) FROM pg_index
+        UNION SELECT unnest(partcollation) FROM pg_partitioned_table)) AS uses_icu,
+    (SELECT json_object_agg(extname, extversion) FROM pg_extension) AS extensions,
+    ARRAY(SELECT DISTINCT probin FROM pg_proc WHERE oid >= 16384 AND probin <> '') AS libraries,
+    (SELECT sum(pg_total_relation_size(oid))::int8 FROM pg_class
+        WHERE oid < 16384 AND relkind = 'r' AND relname <> 'pg_largeobject') AS catalog_bytes,
+    (SELECT count(*) FROM pg_statistic WHERE starelid >= 16384) AS analyzed_columns
+    FROM pg_database d, coalesce(to_json(d) ->> 'datlocprovider', 'c') AS provider WHERE datname = current_database()";
+
+/// The directories that `pg_upgrade` copies instead of linking.
+const COPIED: [&str; 2] = ["pg_xact", "pg_multixact"];
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Survey {
+    pub databases: Vec<Database>,
+    pub logical_slots: Vec<String>,
+    pub idle_logical_slots: Vec<String>,
+    /// The physical slots that Tanist did not create.
+    pub other_physical_slots: Vec<String>,
+    pub subscriptions: Vec<String>,
+    pub prepared_transactions: Vec<String>,
+    /// The roles that were created for standby clusters.
+    pub link_roles: Vec<String>,
+    pub archives: bool,
+    /// The extensions that the running version offers.
+    pub default_versions: BTreeMap<String, String>,
+    /// The size of the transaction status files.
+    pub copied_bytes: u64,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Database {
+    pub name: String,
+    /// The installed extensions, with their versions.
+    pub extensions: BTreeMap<String, String>,
+    /// Whether libc provides the default collation.
+    pub uses_libc: bool,
+    pub(super) analyzed_columns: u32,
+    uses_icu: bool,
+    libraries: Vec<String>,
+    tablespace: String,
+    catalog_bytes: u64,
+}
+
+/// What the databases need on every host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Needs {
+    pub extensions: BTreeSet<String>,
+    pub libraries: BTreeSet<String>,
+    /// Whether an index or a partition key depends on the sort order of ICU.
+    pub icu: bool,
+    /// The size of the files that cannot be linked, by tablespace OID. The key "" is the data directory.
+    pub bytes: BTreeMap<String, u64>,
+}
+
+impl Survey {
+    #[must_use]
+    pub fn needs(&self) -> Needs {
+        let mut needs = Needs { bytes: [(String::new(), self.copied_bytes)].into(), ..Needs::default() };
+        for database in &self.databases {
+            needs.extensions.extend(database.extensions.keys().cloned());
+            needs.libraries.extend(database.libraries.iter().cloned());
+            needs.icu |= database.uses_icu;
+            *needs.bytes.entry(database.tablespace.clone()).or_default() += database.catalog_bytes;
+        }
+        needs
+    }
+}
+
+pub async fn survey(pg: &Instance) -> Result<Survey> {
+    let client = Client::of_member(pg).await?.set("client_encoding=UTF8");
+    let mut survey: Survey = client.row(DATABASE, SERVER).await?;
+    for database in &mut survey.databases {
+        *database = client.row(&database.name, CONTENTS).await?;
+    }
+    let copied = COPIED.map(|name| pg.site.dir.conf(name));
+    survey.copied_bytes = off_loop(move || Ok(copied.iter().map(|path| tree_bytes(path)).sum())).await?;
+    Ok(survey)
+}

@@ -1,0 +1,81 @@
+//! Times `pg_upgrade` on a copy of the schema.
+//!
+//! The copy comes from a dump in binary upgrade mode. It therefore has the installed version of each extension and an
+//! entry for each large object, and no extension script runs. It has no rows, subscriptions or background workers.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use cluster::CodedError;
+use cluster::epoch::UpgradePlan;
+
+use super::client::Client;
+use super::contents::Survey;
+use super::maintenance::KEEPS_STATISTICS_SINCE;
+use super::scratch::Scratch;
+use crate::error::{Error, Result};
+use crate::instance::Instance;
+use crate::programs::Programs;
+use crate::rebuild::cutover::{PgUpgrade, PrivateServer, initdb_like};
+use crate::sql::DATABASE;
+
+const COPY_LIMIT: Duration = Duration::from_secs(6 * 3600);
+/// Without `--no-tablespaces`, the copy would write to the directories of the running server.
+const DUMP_OPTIONS: [&str; 7] = [
+    "--schema-only",
+    "--binary-upgrade",
+    "--no-tablespaces",
+    "--no-subscriptions",
+    "--no-role-passwords",
+    "--no-sync",
+    "--lock-wait-timeout=60000",
+];
+/// The assumed rate at which the new catalogs are flushed and sent to a standby.
+const BYTES_PER_MS: u64 = 60_000;
+/// The assumed time to carry over the statistics of a column, which the empty tables of the copy lack.
+const COLUMN_TIME: Duration = Duration::from_micros(300);
+
+/// Runs `pg_upgrade --check` on the local primary, and returns how long staging the new directories would take.
+pub async fn rehearse(
+    pg: &Instance,
+    plan: &UpgradePlan,
+    survey: &Survey,
+    progress: &(dyn Fn(&str) + Sync),
+) -> Result<Duration> {
+    progress("running pg_upgrade --check");
+    let old = &Programs::clone(&pg.site.programs);
+    let new = &pg.site.programs.locate(plan.to, plan.pg_bin.as_deref()).await?;
+    let scratch = Scratch::create(pg).await?;
+    let (new_data, work) = (&scratch.workspace.pgdata(), &scratch.workspace.scratch());
+    let (live, copy) = (&pg.site.dir.pgdata(), &work.join("schema"));
+    let superuser = &initdb_like(pg, new, new_data, None).await?;
+    PgUpgrade { old, old_data: live, new, new_data, superuser, work, live_check: true }.run(pg).await?;
+
+    progress("copying the schema");
+    copy_schema(pg, old, copy).await.map_err(|why| Error::Cutover {
+        code: "TAN1128",
+        why: format!(
+            "could not copy the schema for the rehearsal: {}. Correct the cause and repeat the command",
+            CodedError::of(why).message()
+        ),
+    })?;
+
+    progress("rehearsing the upgrade on the copy");
+    let began = Instant::now();
+    PgUpgrade { old, old_data: copy, new, new_data, superuser, work, live_check: false }.run(pg).await?;
+    let columns: u32 = survey.databases.iter().map(|database| database.analyzed_columns).sum();
+    let statistics = if plan.to >= KEEPS_STATISTICS_SINCE { COLUMN_TIME * columns } else { Duration::ZERO };
+    let transfer = Duration::from_millis(survey.needs().bytes.values().sum::<u64>() / BYTES_PER_MS);
+    Ok(began.elapsed() + statistics + transfer)
+}
+
+async fn copy_schema(pg: &Instance, programs: &Programs, pgdata: &Path) -> Result<()> {
+    let file = format!("--file={}.sql", pgdata.display());
+    let dump = [&DUMP_OPTIONS[..], &[file.as_str()]].concat();
+    Client::of_member(pg).await?.run("pg_dumpall", DATABASE, &dump, COPY_LIMIT).await?;
+    let superuser = initdb_like(pg, programs, pgdata, None).await?;
+    let server = PrivateServer::start(pg, programs, pgdata, &["-b"]).await?;
+    let client = Client::of_private(pg, &server, programs, &superuser);
+    client.psql(DATABASE, &[file.as_str(), "--output=/dev/null"], COPY_LIMIT).await?;
+    server.stop().await
+}
