@@ -2,6 +2,7 @@
 
 pub(crate) mod archive;
 pub(crate) mod context;
+mod cutover;
 pub(crate) mod executor;
 pub(crate) mod hooks;
 pub(crate) mod routing;

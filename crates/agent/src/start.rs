@@ -11,7 +11,7 @@ use guard::client::Client as Guard;
 use host_config::HostConfig;
 use peers::{Identity, Peers, Subscribers};
 use postgres::config::{ServerConfig, Transport};
-use postgres::{Keyring, LocalServer, Programs, ServerEnvironment};
+use postgres::{Keyring, LocalServer, Programs, SelectedPrograms, ServerEnvironment};
 use store::Store;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
@@ -38,7 +38,7 @@ use crate::membership::startup::{leave_cluster, open_or_join};
 use crate::membership::{admit, bootstrap, first_commit, removal};
 use crate::monitor::disk_watch::DiskWatch;
 use crate::monitor::{checkup, overrides, primary_probe, probes, stamp};
-use crate::operations::coordinator;
+use crate::operations::{coordinator, cutover};
 use crate::run::{Agent, Channels};
 use crate::security::certificates::{CertificateManager, ROTATION_LIMIT};
 use crate::security::secrets::{SecretManager, SecretStore};
@@ -193,6 +193,7 @@ fn dispatcher(
         backups,
         runtime: runtime.clone(),
         check_proxy,
+        answer_cutover: cutover::answer,
     }
 }
 
@@ -207,6 +208,7 @@ fn spawn_sync_tasks(dispatcher: &Dispatcher, store: &Store) {
         let me = &config.name;
         runtime.spawn(settings::keep_applied(local.clone(), shared.clone(), store.clone(), me.clone()));
         runtime.spawn(backups::start(dispatcher.backups.clone()));
+        runtime.spawn(cutover::run(dispatcher.clone()));
         runtime.spawn(relay::start(config.clone(), peers.clone(), store.clone()));
         runtime.spawn(proxy::keep_file_current(config.clone(), store.clone()));
         runtime.spawn(slot_copies::synchronize(local.clone(), peers.clone(), shared.clone(), me.clone()));
@@ -221,8 +223,7 @@ fn spawn_membership_tasks(dispatcher: &Dispatcher, store: &Store) {
     runtime.spawn(declared::objection::run(config.clone(), shared.clone()));
     first_commit::hold(config, local.clone(), store, runtime);
     if let Some(guests) = peers.take_join_requests() {
-        let major = (config.kind == Kind::Data).then(|| local.site().programs.version.major());
-        runtime.spawn(admit::serve(guests, config.clone(), store.clone(), shared.clone(), major));
+        runtime.spawn(admit::serve(guests, config.clone(), store.clone(), shared.clone(), local.clone()));
     }
     runtime.spawn(rds_observer::observe(config.name.clone(), store.clone(), shared.clone()));
     // This task reads the address book from a disk that may hang.
@@ -269,7 +270,9 @@ fn local_server(config: &HostConfig, guard: Guard, secrets: &Keyring) -> Result<
     };
     let dir = server_dir(config)?;
     let run_as = owner(config)?;
-    let programs = if config.kind == Kind::Data { Programs::find(&bin_dir)? } else { Programs::none() };
+    let programs =
+        if config.kind == Kind::Data { Programs::for_member(dir.dir(), &bin_dir)? } else { Programs::none() };
+    let programs = SelectedPrograms::new(programs, dir.dir(), &bin_dir);
     dir.create(run_as)?;
     let node = config.name.to_string();
     let server = ServerConfig { node, listen, port, members: 3, ..ServerConfig::default() };

@@ -3,6 +3,8 @@
 //! WAL reveals the database's contents, so only a data member, identified by its certificate, may request it.
 //! The receiver validates every record before it uses any.
 
+pub(crate) mod staged;
+
 use std::sync::Arc;
 
 use bytes::Bytes;

@@ -328,13 +328,10 @@ impl Guard {
         } else if self.agent.record_exit(pid) {
             log_line!("the agent ({pid}) {how}");
             self.socket.disconnect();
-            let spared: Vec<i32> = self
-                .server
-                .pids()
-                .into_iter()
-                .chain(self.proxy.pid())
-                .chain(self.upgrade_check.pid())
-                .collect();
+            // Without a postmaster, a server in the data directory is one that `pg_upgrade` started.
+            let server = self.server.postmaster().map(|_| self.server.pids()).unwrap_or_default();
+            let spared: Vec<i32> =
+                server.into_iter().chain(self.proxy.pid()).chain(self.upgrade_check.pid()).collect();
             agent::kill_orphans(&spared, || self.reap());
         } else if self.proxy.record_exit(pid) {
             log_line!("the proxy ({pid}) {how}");

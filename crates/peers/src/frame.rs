@@ -101,10 +101,11 @@ pub async fn read(from: &mut (impl AsyncRead + Unpin)) -> Result<Option<Frame>, 
         }
         let mut body = Vec::new();
         while body.len() < length {
-            let at = body.len();
-            body.resize((at + CHUNK_BYTES).min(length), 0);
-            let read = from.read_exact(&mut body[at..]).await;
-            read.map_err(|_| PeersError::BadFrame("the message is truncated"))?;
+            let missing = length - body.len();
+            body.reserve(missing.min(CHUNK_BYTES));
+            if !matches!((&mut *from).take(missing as u64).read_buf(&mut body).await, Ok(1..)) {
+                return Err(PeersError::BadFrame("the message is truncated"));
+            }
         }
         if let Some(kind) = FrameKind::from_repr(kind) {
             return Ok(Some(Frame { kind, body: body.into() }));

@@ -209,6 +209,41 @@ impl VerifierConnection {
     }
 }
 
+/// A connection to one member that stays open between requests for database files.
+pub struct BulkConnection {
+    identity: Identity,
+    node: NodeId,
+    address: String,
+    stream: Option<TlsStream>,
+}
+
+impl BulkConnection {
+    #[must_use]
+    pub fn new(identity: &Identity, node: &NodeId, address: &str) -> Self {
+        Self { identity: identity.clone(), node: node.clone(), address: address.to_string(), stream: None }
+    }
+
+    /// Sends a request of the kind `Wal`. After a failure, the next request connects again.
+    pub async fn ask(&mut self, body: Bytes) -> Result<Bytes, PeersError> {
+        let late = |_| PeersError::Timeout(self.address.clone());
+        let mut stream = match self.stream.take() {
+            Some(stream) => stream,
+            None => match timeout(ANSWER_LIMIT, connect(&self.identity, &self.address))
+                .await
+                .map_err(late)??
+            {
+                (stream, who) if who == self.node => stream,
+                (_, who) => return Err(unreachable_at(&self.address, format!("it is the address of {who}"))),
+            },
+        };
+        let request = Frame { kind: FrameKind::Wal, body };
+        let answer =
+            timeout(IDLE_LIMIT, exchange(&mut stream, &self.address, &request)).await.map_err(late)??;
+        self.stream = Some(stream);
+        Ok(answer)
+    }
+}
+
 async fn ask(
     identity: &Identity,
     kind: FrameKind,

@@ -116,6 +116,9 @@ pub enum Error {
     BarrierStuck { name: String, pid: u32, lsn: Lsn, limit: Duration },
     #[error("TAN0429: only {have} of {need} required standbys flushed WAL up to {lsn} within {limit:?}")]
     BarrierShort { have: usize, need: usize, lsn: Lsn, limit: Duration },
+    /// A step of a major upgrade or a restore in place has failed.
+    #[error("{code}: {why}")]
+    Cutover { code: &'static str, why: String },
 }
 
 impl Error {
@@ -169,6 +172,7 @@ impl Error {
             | Self::WrongTimeline { .. }
             | Self::WrongHistory(_)
             | Self::BarrierStuck { .. }
+            | Self::Cutover { .. }
             | Self::BarrierShort { .. } => false,
         }
     }

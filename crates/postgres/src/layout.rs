@@ -36,6 +36,8 @@ pub const SHARED_SLOT: &str = "tanist.shared";
 pub const TRIGGER_FILE: &str = "tanist.promote";
 /// The name of the directory in which a new clone is staged on each volume.
 pub(crate) const STAGING: &str = "tanist.new";
+/// The directory on each volume that holds the files of major upgrades and restores in place.
+pub const WORKSPACES: &str = "pgsql_tmp.tanist";
 /// The directory that some file systems keep at their root.
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 
@@ -94,7 +96,12 @@ impl NodeDir {
     /// The same layout, with the staging directory as its data directory.
     #[must_use]
     pub fn with_staged_pgdata(&self) -> Self {
-        Self { pgdata: self.pgdata_new(), ..self.clone() }
+        self.with_pgdata(&self.pgdata_new())
+    }
+
+    #[must_use]
+    pub fn with_pgdata(&self, pgdata: &Path) -> Self {
+        Self { pgdata: pgdata.to_owned(), ..self.clone() }
     }
 
     #[must_use]
@@ -146,7 +153,10 @@ impl NodeDir {
 pub fn is_vacant(pgdata: &Path) -> bool {
     let prepared = |entry: std::fs::DirEntry| {
         let (name, path) = (entry.file_name(), entry.path());
-        name == LOST_AND_FOUND || name.as_encoded_bytes().starts_with(b"tanist.") || is_volume(&path)
+        name == LOST_AND_FOUND
+            || name == WORKSPACES
+            || name.as_encoded_bytes().starts_with(b"tanist.")
+            || is_volume(&path)
     };
     match std::fs::read_dir(pgdata) {
         Ok(mut entries) => entries.all(|entry| entry.is_ok_and(prepared)),
@@ -184,6 +194,17 @@ pub fn remove_tree(path: &Path) -> Result<()> {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(Error::file("remove", path)(e)),
         Ok(()) | Err(_) => Ok(()),
     }
+}
+
+/// The major version of the data directory.
+pub(crate) fn major_of(pgdata: &Path) -> Option<u32> {
+    std::fs::read_to_string(pgdata.join("PG_VERSION")).ok()?.trim().parse().ok()
+}
+
+/// The directory in a tablespace's `location` that has the files of version `major`.
+pub(crate) fn version_directory(location: &Path, major: Option<u32>) -> Option<PathBuf> {
+    let (prefix, mut entries) = (format!("PG_{}_", major?), std::fs::read_dir(location).ok()?.flatten());
+    entries.find(|entry| entry.file_name().to_string_lossy().starts_with(&prefix)).map(|entry| entry.path())
 }
 
 /// The links in `pg_tblspc`, and where each leads.

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `server` | Builds the parts and connects them into a [`LocalServer`] |
 //! | `observe` | The probe with its write check, [`volumes`], [`stats`] and [`diagnostics`] |
-//! | `rebuild` | `initdb`, `pg_rewind`, re-cloning, catching up from the archive |
+//! | `rebuild` | `initdb`, `pg_rewind`, re-cloning, catching up from the archive, [`cutover`] |
 //! | `lifecycle` | Start, stop, following a primary, promotion |
 //! | `replication` | Slots, synchronous standbys, connections to upstream servers |
 //! | `settings`, `archive` | Reloads, validation and roles; WAL archiving across failovers |
@@ -52,7 +52,8 @@ pub use observe::probe::{ProbeResult, Prober};
 pub use observe::{diagnostics, extensions, stats, unlogged, volumes};
 pub use os::RunAs;
 pub use programs::Programs;
-pub use rebuild::{CloneParams, InitdbOptions, InitialSql, Rebuilder, Volumes};
+pub use programs::selected::SelectedPrograms;
+pub use rebuild::{CloneParams, InitdbOptions, InitialSql, Rebuilder, Volumes, cutover, upgrade_check};
 pub use replication::failover_slots::FailoverSlots;
 pub use replication::pacing::Pacer;
 pub use replication::slot_copies::{LogicalSlot, SlotCopies};

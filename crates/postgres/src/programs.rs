@@ -2,9 +2,10 @@
 
 pub(crate) mod installed;
 pub(crate) mod promotion;
+pub(crate) mod selected;
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::Output;
 
 use os::RunAs;
 
@@ -30,7 +31,7 @@ impl Programs {
                 return Err(fail(format!("'{program}' does not exist")));
             }
         }
-        let answer = Command::new(bin_dir.join("postgres")).arg("--version").env_clear().output();
+        let answer = ask(bin_dir, &["--version"]);
         let answer = answer.map_err(|e| fail(e.to_string()))?;
         let printed = String::from_utf8_lossy(&answer.stdout).into_owned();
         let version = Version::parse(&printed)
@@ -42,7 +43,7 @@ impl Programs {
     /// without TLS rejects `--ssl=on` first.
     #[must_use]
     pub fn supports_tls(&self) -> bool {
-        let answer = Command::new(self.path("postgres")).args(["-C", "ssl", "--ssl=on"]).env_clear().output();
+        let answer = ask(&self.bin_dir, &["-C", "ssl", "--ssl=on"]);
         answer.is_ok_and(|answer| !String::from_utf8_lossy(&answer.stderr).contains("not supported"))
     }
 
@@ -51,6 +52,11 @@ impl Programs {
     pub fn none() -> Self {
         let features = &crate::version::TABLE[crate::version::TABLE.len() - 1];
         Self { bin_dir: PathBuf::new(), version: Version(features.major * 10_000), differences: features }
+    }
+
+    #[must_use]
+    pub fn bin_dir(&self) -> &Path {
+        &self.bin_dir
     }
 
     #[must_use]
@@ -92,4 +98,11 @@ impl Programs {
         }
         Err(Error::BadParameter { name: name.to_string(), why: command::output_text(&output) })
     }
+}
+
+/// Runs `postgres` without root privileges, because `bin_dir` may have come through the API.
+fn ask(bin_dir: &Path, args: &[&str]) -> std::io::Result<Output> {
+    const NOBODY: RunAs = RunAs { uid: 65534, gid: 65534 };
+    let program = std::path::absolute(bin_dir.join("postgres"))?;
+    command::command(&program, &[], RunAs::for_server().unwrap_or(NOBODY), Path::new("/")).args(args).output()
 }

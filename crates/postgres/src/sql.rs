@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
 use crate::error::{Error, Result};
-use crate::layout::NodeDir;
+use crate::layout::{NodeDir, major_of};
 use crate::roles::{AGENT, SUPERUSER};
 
 /// The database that Tanist connects to.
@@ -180,8 +180,7 @@ fn login_config(dir: &NodeDir, port: u16, database: &str, options: String) -> to
 }
 
 fn client_options(dir: &NodeDir) -> String {
-    let version = std::fs::read_to_string(dir.pgdata().join("PG_VERSION")).unwrap_or_default();
-    let major: u32 = version.trim().parse().unwrap_or(0);
+    let major = major_of(&dir.pgdata()).unwrap_or(0);
     let newer = OPTIONS_SINCE.iter().filter(|(since, _)| major >= *since).map(|(_, options)| *options);
     [OPTIONS].into_iter().chain(newer).collect::<Vec<_>>().join(" ")
 }

@@ -45,6 +45,10 @@ pub struct VersionFeatures {
     /// Logical slots that PostgreSQL itself keeps on standbys (17): `sync_replication_slots`,
     /// `synchronized_standby_slots`, a slot's `failover`.
     pub failover_slots: bool,
+    /// `pg_upgrade --no-sync` (15).
+    pub upgrade_without_sync: bool,
+    /// `initdb` enables data checksums unless told not to (18).
+    pub checksums_by_default: bool,
 }
 
 const V11: VersionFeatures = VersionFeatures {
@@ -65,6 +69,8 @@ const V11: VersionFeatures = VersionFeatures {
     ident_view: false,
     allow_alter_system: false,
     failover_slots: false,
+    upgrade_without_sync: false,
+    checksums_by_default: false,
 };
 const V12: VersionFeatures = VersionFeatures {
     major: 12,
@@ -86,11 +92,17 @@ const V13: VersionFeatures = VersionFeatures {
 };
 const V14: VersionFeatures =
     VersionFeatures { major: 14, rewind_from_minor: 0, init_sync_method: true, initdb_quiet: true, ..V13 };
-const V15: VersionFeatures = VersionFeatures { major: 15, database_collation: true, ident_view: true, ..V14 };
+const V15: VersionFeatures = VersionFeatures {
+    major: 15,
+    database_collation: true,
+    ident_view: true,
+    upgrade_without_sync: true,
+    ..V14
+};
 const V16: VersionFeatures = VersionFeatures { major: 16, trigger_file: false, ..V15 };
 const V17: VersionFeatures =
     VersionFeatures { major: 17, allow_alter_system: true, failover_slots: true, ..V16 };
-const V18: VersionFeatures = VersionFeatures { major: 18, ..V17 };
+const V18: VersionFeatures = VersionFeatures { major: 18, checksums_by_default: true, ..V17 };
 
 /// All supported versions, oldest first.
 pub const TABLE: [VersionFeatures; 8] = [V11, V12, V13, V14, V15, V16, V17, V18];

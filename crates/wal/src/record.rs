@@ -20,6 +20,7 @@ pub const RM_XLOG: u8 = 0;
 const KIND_MASK: u8 = 0xF0;
 /// Kind of a shutdown checkpoint (`XLOG_CHECKPOINT_SHUTDOWN`).
 const CHECKPOINT_SHUTDOWN: u8 = 0x00;
+const CHECKPOINT_ONLINE: u8 = 0x10;
 /// Kind of the record that leaves the rest of its segment empty (`XLOG_SWITCH`).
 const SWITCH: u8 = 0x40;
 /// Kind of the record that replaces an unfinished one (`XLOG_OVERWRITE_CONTRECORD`).
@@ -52,6 +53,11 @@ impl Record {
     #[must_use]
     pub fn is_shutdown_checkpoint(&self) -> bool {
         self.is(CHECKPOINT_SHUTDOWN)
+    }
+
+    #[must_use]
+    pub fn is_checkpoint(&self) -> bool {
+        self.is(CHECKPOINT_SHUTDOWN) || self.is(CHECKPOINT_ONLINE)
     }
 
     fn is(&self, kind: u8) -> bool {

@@ -85,7 +85,10 @@ impl ActionContext {
         let timeline = state.election().map_or(Timeline(0), |e| e.tli);
         let (sysid, rate_mb) = (state.sysid, state.settings.clone_rate_mb);
         let is_needed = state.member_id(&self.view.me()).is_some_and(|me| state.is_needed(&me));
-        let may_discard = may_discard(self.shared.aged().forecast_input(), &self.view.me());
+        let (snapshot, me) = (self.shared.aged(), self.view.me());
+        let own = snapshot.reports.get(&me).and_then(|(report, _)| report.server.as_ref());
+        let may_discard =
+            may_discard(snapshot.forecast_input(), &me) || own.is_some_and(|own| state.is_superseded(own));
         CloneParams { address, timeline, sysid, rate_mb, is_needed, may_discard, replica }
     }
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::election_state::{PendingPromotion, RebuildMethod};
+use cluster::operation::{OperationKind, Step};
 use cluster::report::{Progress, RecruitReply};
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Lsn, MemberId, Position, SyncRule, Term, Time};
@@ -158,6 +159,7 @@ impl ActionContext {
                 self.local.pg.checkpoint().await?;
             }
             Action::Stop => self.local.lifecycle.stop().await?,
+            Action::Cutover { id, task } => return Box::pin(self.cut_over(*id, task)).await,
         }
         Ok(ActionOutcome::Done)
     }
@@ -225,7 +227,7 @@ impl ActionContext {
         cut?;
         let read = self.local.scanner.wal_end().await;
         let (position, lineage, replay) = match read {
-            Ok(end) => (self.view.position_of(&end), end.lineage, end.replay),
+            Ok(end) => (self.view.position_of(&end, self.local_sysid()), end.lineage, end.replay),
             Err(why) => {
                 // Without a position, the reply still counts toward blocking the old primary's commits, but
                 // not toward finding the newest WAL.
@@ -278,7 +280,12 @@ impl ActionContext {
             () = drain => {}
         }
         let _paused = self.local.archiver.pause_archiver();
-        let end = self.local.lifecycle.shut_down_for_handover(HAND_OVER_LIMIT).await?;
+        let is_upgrade = self
+            .view
+            .state()
+            .running_operation(OperationKind::MajorUpgrade)
+            .is_some_and(|running| running.step == Step::Stop);
+        let end = self.local.lifecycle.shut_down_for_handover(HAND_OVER_LIMIT, is_upgrade).await?;
         self.vips.wait_until_gone().await;
         self.persist(|v| {
             v.resigned = v.resigned.max(term);
@@ -297,6 +304,7 @@ impl ActionContext {
         if self.durable_state.current().promoting.is_some_and(|p| p.term >= term) {
             return Err(cancelled_error("promotion was already attempted in this term"));
         }
+        self.create_first_slots();
         if self.hooks.has_pre_promote() {
             self.run_pre_promote_hook(term).await?;
         }
@@ -390,9 +398,18 @@ impl ActionContext {
         {
             kept?;
         }
+        self.prepare_rebuild(leader, how).await?;
+        let precedes_restore = self.view.state().epoch().is_some_and(|epoch| {
+            !epoch.plan.purpose.is_upgrade() && !self.local.pg.lineage().contains(epoch.base.lineage.timeline)
+        });
         let (rebuilder, progress) = (&self.local.rebuilder, |p| self.report_progress(p));
         let work = async {
             match how {
+                RebuildMethod::Rewind if precedes_restore => {
+                    rebuilder
+                        .rewind_with_archive(self.clone_params(&address, &self.replica_methods()), progress)
+                        .await
+                }
                 RebuildMethod::Rewind => rebuilder.rewind(&address, self.view.switch_lsn(), progress).await,
                 RebuildMethod::Clone => {
                     rebuilder.copy_from(self.clone_params(&address, &self.replica_methods()), progress).await

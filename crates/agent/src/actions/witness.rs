@@ -69,7 +69,9 @@ impl ActionContext {
         self.persist(|v| v.promise = v.promise.max(term))?;
         witness.cut().await?;
         let (position, lineage, replay) = match witness.wal_end().await {
-            Some(end) => (self.view.position_of(&end), end.lineage, end.end),
+            Some(end) => {
+                (self.view.position_of(&end, Some(witness.probe().await.0.sysid)), end.lineage, end.end)
+            }
             // A reply without a WAL position still shows that this witness no longer acknowledges the old
             // primary's commits. It does not count toward finding the newest WAL.
             None => (None, cluster::Lineage::default(), Lsn::ZERO),

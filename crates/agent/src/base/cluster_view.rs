@@ -49,14 +49,15 @@ impl ClusterView {
     }
 
     /// The position compared in elections. Its term is that of the timeline on which the last complete record
-    /// starts.
+    /// starts. WAL from before a major upgrade has none, although its timeline may have the same number.
     #[must_use]
-    pub fn position_of(&self, end: &WalPosition) -> Option<Position> {
+    pub fn position_of(&self, end: &WalPosition, sysid: Option<u64>) -> Option<Position> {
         let owner = end.lineage.owner_of(end.last_start);
         let state = self.state();
         // A standby cluster's WAL comes from its source, so it belongs to no local term.
         let term = state.standby().map(|_| Term(0)).or_else(|| term_of(owner, state.own_elections()));
-        term.map(|term| Position::new(term, end.end))
+        term.filter(|_| !sysid.is_some_and(|sysid| state.is_former_sysid(sysid)))
+            .map(|term| Position::new(term, end.end))
     }
 
     /// The replication slots to keep for the other members, without positions to advance them to.

@@ -19,6 +19,7 @@ use crate::base::snapshot::SharedSnapshot;
 use crate::membership::join;
 use crate::membership::other_store::ReportFilter;
 use crate::wal_transfer;
+use crate::wal_transfer::staged::ChunkRequest;
 
 /// Handles peer messages until the agent exits. Slow requests run in separate tasks.
 pub(crate) async fn serve_peers(
@@ -48,9 +49,15 @@ pub(crate) async fn serve_peers(
                     join::answer_join(&store, &config.cluster, &shared.snapshot(), from, &body).await
                 });
             }
-            MessageKind::Wal => reply(message.answer, async move {
-                wal_transfer::answer(config, &shared.state(), &from, &body).await
-            }),
+            MessageKind::Wal => {
+                let local = dispatcher.local.clone();
+                reply(message.answer, async move {
+                    match serde_json::from_slice::<ChunkRequest>(&body) {
+                        Ok(request) => request.answer(&local, &shared.state(), &from).await,
+                        Err(_) => wal_transfer::answer(config, &shared.state(), &from, &body).await,
+                    }
+                });
+            }
             MessageKind::Call => {
                 let dispatcher = dispatcher.clone();
                 reply(message.answer, async move { dispatcher.answer(&from, &body).await });

@@ -88,10 +88,11 @@ pub(crate) async fn serve(
     config: HostConfig,
     store: Store,
     shared: Arc<SharedSnapshot>,
-    major: Option<u32>,
+    local: Arc<postgres::LocalServer>,
 ) {
     while let Some(PendingJoin { question, binding, answer }) = requests.recv().await {
         let (config, store, shared) = (config.clone(), store.clone(), shared.clone());
+        let major = (config.kind == Kind::Data).then(|| local.site().programs.version.major());
         tokio::spawn(async move {
             if let Some(binding) = binding {
                 let admission = SecretAdmission { config: &config, store: &store, shared: &shared, major };
@@ -138,7 +139,8 @@ async fn admit_host(
         ));
     }
     let kind = snapshot.state.members.get(name).map(|m| m.kind).unwrap_or_default();
-    if asked.sysid != 0 && asked.sysid != snapshot.state.sysid {
+    if asked.sysid != 0 && asked.sysid != snapshot.state.sysid && !snapshot.state.is_former_sysid(asked.sysid)
+    {
         return Err(format!(
             "TAN0045: the system identifier of the host's database ({}) does not match the cluster's \
              ({}). The token is still valid",

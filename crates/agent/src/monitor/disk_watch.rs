@@ -154,7 +154,8 @@ impl Member {
         let snapshot = self.shared.snapshot();
         let report = snapshot.reports.get(&self.config.name).map(|(report, _)| report);
         let server = report.filter(|r| r.promises.rebuilding.is_none()).and_then(|r| r.server.as_ref());
-        self.config.kind == Kind::Data && server.is_some_and(|s| s.state != ServerState::Empty)
+        self.config.kind == Kind::Data
+            && server.is_some_and(|s| s.state != ServerState::Empty && s.frozen.is_none())
     }
 }
 

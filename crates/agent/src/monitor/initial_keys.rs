@@ -72,8 +72,10 @@ impl InitialKeys {
             setting_keys(&config.first_start, state),
             self.database_keys(config),
         ];
+        // A major upgrade must not change the digests.
+        let salt = state.epochs.first().map_or(state.sysid, |epoch| epoch.previous.sysid);
         for (name, value, test) in keys.into_iter().flatten() {
-            let mut digest = digest::sha256(format!("{} {value}", state.sysid).as_bytes());
+            let mut digest = digest::sha256(format!("{salt} {value}").as_bytes());
             digest.truncate(DIGEST_DIGITS);
             let is_unchanged = self.accepted.is_none() || accepted.get(&name) == Some(&digest);
             match if is_unchanged { Some(true) } else { test.passes(config).await } {

@@ -40,7 +40,9 @@ pub(super) async fn perform(
             all.signer(ca).ok_or_else(|| no_key(members.me()))?;
             trust(&all.only(ca))
         }
-        Step::AwaitConfirmation => return Ok(()),
+        Step::AwaitConfirmation | Step::Prepare | Step::Stop | Step::Stage | Step::Start | Step::Finish => {
+            return Ok(());
+        }
         Step::Activate => PeerCall::Renew { by: Some(ca.into()) },
         Step::Retire => PeerCall::ForgetOthers { but: ca.into() },
         Step::RollBack => PeerCall::WithdrawCa(ca.into()),

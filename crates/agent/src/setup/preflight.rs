@@ -52,7 +52,7 @@ fn files(config: &HostConfig) -> Result<(), StartError> {
     let secrets = server_dir(config)?.secrets();
     Secrets::load(&secrets)?.ok_or(StartError::NoSecrets(secrets))?;
     if let Some(server) = config.postgres.as_ref().filter(|_| config.kind == Kind::Data) {
-        Programs::find(&server.bin_dir)?;
+        Programs::for_member(&config.data_dir, &server.bin_dir)?;
     }
     Ok(())
 }

@@ -12,7 +12,11 @@ use postgres::{Programs, RunAs};
 /// Frees the shared memory of the server in `pgdata`; call it before deleting that directory. Failures are
 /// ignored, so that they cannot prevent the deletion.
 pub(super) fn release(pg_bin: &Path, pgdata: &Path) {
-    let (Ok(programs), Ok(owner)) = (Programs::find(pg_bin), RunAs::for_server()) else { return };
+    let (Ok(programs), Ok(owner)) =
+        (Programs::for_member(pgdata.parent().unwrap_or(pgdata), pg_bin), RunAs::for_server())
+    else {
+        return;
+    };
     // This also waits for processes that were killed earlier but are still attached to the memory.
     if !guard::tree::kill_all(pgdata) {
         return;

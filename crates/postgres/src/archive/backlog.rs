@@ -1,6 +1,7 @@
 //! Handles unarchived WAL: a former primary preserves it, and a primary discards it above the configured
 //! limit.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -20,6 +21,17 @@ impl Archiver {
     /// directory, so that they survive a restartpoint, a rewind and a re-clone.
     pub fn backlog_dir(&self) -> PathBuf {
         self.pg.site.dir.dir().join("archive-backlog")
+    }
+
+    /// The segments that wait for the archiver, which is stopped.
+    pub fn unarchived_segments(&self) -> Result<Vec<PathBuf>> {
+        let dir = &self.pg.site.dir;
+        let wal = WalDir::of(dir, ControlFile::read(&dir.pgdata())?.timeline)?;
+        let deferred =
+            self.ledger().into_iter().flat_map(|ledger| ledger.deferred).filter(|(_, file)| file.is_needed);
+        let names: BTreeSet<String> =
+            wal.ready().into_iter().map(|(name, _)| name).chain(deferred.map(|(name, _)| name)).collect();
+        Ok(names.iter().map(|name| wal.pg_wal.join(name)).filter(|path| path.exists()).collect())
     }
 
     /// Whether the backlog directory has room for the given amount of unarchived WAL. Does blocking file I/O.

@@ -1,6 +1,7 @@
 //! The handle on the local PostgreSQL instance, and the facts about it that several layers share.
 
 mod failure;
+mod frozen;
 mod last_seen;
 mod wal_scan;
 
@@ -26,12 +27,13 @@ use crate::command::command;
 use crate::config::{Archiving, ServerConfig, StandbyMinimums, Transport, include};
 use crate::error::{Error, Result};
 use crate::layout::{NodeDir, term_of_passfile};
-use crate::programs::Programs;
+use crate::programs::selected::SelectedPrograms;
 use crate::secrets::Keyring;
 use crate::sql::SqlConnection;
 use crate::version::VersionFeatures;
 
 pub use failure::FailureTracker;
+pub use frozen::Frozen;
 pub use last_seen::LastSeen;
 pub use wal_scan::WalScanner;
 
@@ -53,7 +55,7 @@ pub async fn poll_since(began: Instant) {
 /// The paths, programs and credentials needed to run the local server.
 pub struct ServerEnvironment {
     pub dir: NodeDir,
-    pub programs: Programs,
+    pub programs: SelectedPrograms,
     pub run_as: RunAs,
     pub secrets: Keyring,
     /// How standbys and clones connect to the primary.

@@ -13,7 +13,7 @@ use wal::{ScanStart, WalPosition};
 
 use crate::blocking::off_loop;
 use crate::error::Result;
-use crate::instance::{Instance, LastSeen};
+use crate::instance::{Frozen, Instance, LastSeen};
 
 /// Timeout for querying the replay position. A catalog lock may block the login, and must not delay an
 /// election.
@@ -50,6 +50,9 @@ impl WalScanner {
     /// receiving WAL. After an error, the member has no position to report.
     pub async fn wal_end(&self) -> Result<WalPosition> {
         let running = self.pg.is_running().await?;
+        if !running && Frozen::read(&self.pg.site.dir)?.is_some() {
+            return Err(Frozen::refusal());
+        }
         let replayed = if running { self.replayed_at_least().await } else { None };
         self.wal_end_from(replayed).await
     }

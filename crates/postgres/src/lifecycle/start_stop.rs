@@ -20,7 +20,7 @@ use crate::blocking::off_loop;
 use crate::command::environment;
 use crate::config::{ServerConfig, Upstream, upstream};
 use crate::error::{Error, Result};
-use crate::instance::{FailureTracker, Instance, LastSeen, POLL, WalScanner, poll_since};
+use crate::instance::{FailureTracker, Frozen, Instance, LastSeen, POLL, WalScanner, poll_since};
 use crate::layout::{NodeDir, TRIGGER_FILE, remove_empty_lost_and_found};
 use crate::replication::slot_copies::SlotCopies;
 use crate::replication::sync_standbys::SyncStandbys;
@@ -35,6 +35,8 @@ pub const STOP_STALL_LIMIT: Duration = Duration::from_secs(10);
 /// How long a switchover waits for all standbys to receive the shutdown checkpoint. A slow or failed standby
 /// must not prolong the downtime.
 pub const SENT_LIMIT: Duration = Duration::from_millis(500);
+/// A major upgrade waits longer, because a standby that misses any WAL cannot keep its data files.
+const UPGRADE_SENT_LIMIT: Duration = Duration::from_secs(3);
 /// How long the agent waits for the guard to kill the server before doing so itself. A responsive guard needs
 /// a few milliseconds.
 pub const GUARD_KILL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -104,6 +106,7 @@ impl Lifecycle {
         self.wait_for_data_dir().await;
         let _held = self.settings.lock_files().await;
         if !self.pg.is_running().await? {
+            Frozen::read(&self.pg.site.dir)?.map_or(Ok(()), |_| Err(Frozen::refusal()))?;
             self.pg.check_version()?;
             // A fenced server may still hold its memory and its port.
             self.pg.site.guard.kill_tree().await?;
@@ -246,7 +249,11 @@ impl Lifecycle {
     /// Performs the fast shutdown of a switchover. Watches the control file, because the postmaster also
     /// waits for the archiver and the logger. Returns `None` if the shutdown checkpoint stalled for
     /// `stall_limit` and the server was killed.
-    pub async fn shut_down_for_handover(&self, stall_limit: Duration) -> Result<Option<WalPosition>> {
+    pub async fn shut_down_for_handover(
+        &self,
+        stall_limit: Duration,
+        is_upgrade: bool,
+    ) -> Result<Option<WalPosition>> {
         self.pg.site.guard.signal(SIGINT).await?;
         let (pgdata, mut watch) = (self.pg.site.dir.pgdata(), ShutdownWatch::new(stall_limit));
         let (began, walsenders, mut clean) = (Instant::now(), self.pg.processes_titled("walsender"), None);
@@ -257,9 +264,9 @@ impl Lifecycle {
         }
         // Walsenders send the shutdown checkpoint after the control file records it, and exit once the
         // standby has flushed it (`WalSndDone` in walsender.c).
-        let sent = Instant::now();
+        let (sent, limit) = (Instant::now(), if is_upgrade { UPGRADE_SENT_LIMIT } else { SENT_LIMIT });
         let sends = |pid: &i32| title(*pid).is_some_and(|title| title.contains("walsender"));
-        while sent.elapsed() < SENT_LIMIT && walsenders.iter().any(sends) {
+        while sent.elapsed() < limit && walsenders.iter().any(sends) {
             poll_since(sent).await;
         }
         self.fence().await?;

@@ -21,7 +21,7 @@ use crate::archive::Archiver;
 use crate::blocking::off_loop;
 use crate::config::upstream;
 use crate::error::{Error, Result};
-use crate::instance::{FailureTracker, Instance, LastSeen, WalScanner};
+use crate::instance::{FailureTracker, Frozen, Instance, LastSeen, WalScanner};
 use crate::layout::term_of_passfile;
 use crate::observe::recovery::RecoveryProgress;
 use crate::observe::reply_age::ReplyTracker;
@@ -379,6 +379,23 @@ impl Prober {
 
     /// Reports on a stopped server from its files. The WAL is scanned only once until the next start.
     async fn probe_stopped(&self) -> ProbeResult {
+        match Frozen::read(&self.pg.site.dir) {
+            Ok(None) => {}
+            Ok(Some(Frozen { id, at })) => {
+                let (state, sysid, lineage, end) = (ServerState::Down, at.sysid, at.lineage, at.end);
+                let server = ServerReport {
+                    state,
+                    sysid,
+                    lineage,
+                    end,
+                    replay: end,
+                    frozen: Some(id),
+                    ..ServerReport::default()
+                };
+                return ProbeResult { server, ..ProbeResult::default() };
+            }
+            Err(why) => return failed_probe(ServerState::Down, 0, why.to_string()),
+        }
         if !self.pg.has_data() {
             return failed_probe(ServerState::Empty, 0, String::new());
         }

@@ -131,7 +131,7 @@ impl Rebuilder {
 
     /// Fetches a WAL segment of `lineage` into the temporary file `FETCHED`, then validates and flushes it.
     /// Returns the segment's file name.
-    async fn fetch_segment(
+    pub(super) async fn fetch_segment(
         &self,
         replica: &ReplicaMethods,
         pgdata: &Path,
@@ -154,13 +154,13 @@ impl Rebuilder {
     }
 
     /// Keeps this server from archiving the segment again after a promotion.
-    fn mark_archived(&self, pgdata: &Path, name: &str) -> Result<()> {
+    pub(super) fn mark_archived(&self, pgdata: &Path, name: &str) -> Result<()> {
         durable::sync_dir(&pgdata.join("pg_wal"))?;
         let done = pgdata.join(format!("pg_wal/archive_status/{name}.done"));
         Ok(durable::replace(&done, b"", self.pg.site.run_as)?)
     }
 
-    async fn wait_until_replayed(&self, needed: Lsn) -> Result<()> {
+    pub(super) async fn wait_until_replayed(&self, needed: Lsn) -> Result<()> {
         let (mut seen, mut since) = (Lsn::ZERO, Instant::now());
         loop {
             let replayed = self.pg.replayed().await?;
@@ -238,7 +238,7 @@ fn head(path: &Path, bytes: u64) -> Result<Vec<u8>> {
     Ok(head)
 }
 
-fn install_segment(pgdata: &Path, name: &str) -> Result<()> {
+pub(super) fn install_segment(pgdata: &Path, name: &str) -> Result<()> {
     let fetched = pgdata.join(FETCHED);
     fs::rename(&fetched, pgdata.join("pg_wal").join(name)).map_err(Error::file("rename", &fetched))
 }

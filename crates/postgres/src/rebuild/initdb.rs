@@ -15,12 +15,13 @@ use tokio::time::timeout;
 
 use super::initial_sql::{self, InitialSql};
 use super::volumes::Volumes;
-use crate::command::run;
+use crate::command::{command, run};
 use crate::config::ServerConfig;
 use crate::config::hba::{AuthFileKind, LINES_MAX};
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::layout::remove_tree;
+use crate::programs::Programs;
 use crate::quote::{identifier, literal, setting_line};
 use crate::roles::SUPERUSER;
 use crate::secrets::SUPERUSER_FILE;
@@ -83,7 +84,7 @@ pub(super) async fn build(
     ];
     args.extend(pg.differences().initdb_quiet.then(|| "--no-instructions".into()));
     args.extend(volumes.waldir_option());
-    run_initdb(pg, config, args).await?;
+    run_initdb(pg, &pg.site.programs, config, args).await?;
     if sql.is_empty() && scripts.is_empty() && config.parameters.is_empty() && config.hba.is_empty() {
         return Ok(());
     }
@@ -114,13 +115,19 @@ pub(super) fn explain(error: Error) -> Error {
 
 /// Runs initdb with the declared `INITDB_PARAMETERS`. They are added to a copy of its input files, because `--set`
 /// requires PostgreSQL 16.
-async fn run_initdb(pg: &Instance, config: &ServerConfig, mut args: Vec<String>) -> Result<()> {
+pub(super) async fn run_initdb(
+    pg: &Instance,
+    programs: &Programs,
+    config: &ServerConfig,
+    mut args: Vec<String>,
+) -> Result<()> {
+    let initdb = |args: &[String]| command(&programs.path("initdb"), args, pg.site.run_as, pg.site.dir.dir());
     let declared = INITDB_PARAMETERS.iter().filter_map(|name| config.parameters.get_key_value(*name));
     let lines: String = declared.map(|(name, value)| setting_line(name, value)).collect();
     let input = pg.site.dir.dir().join("initdb-input");
     remove_tree(&input)?;
     if !lines.is_empty() {
-        let shown = run("initdb", pg.program("initdb", &[&args[..], &["--show".into()]].concat())).await?;
+        let shown = run("initdb", initdb(&[&args[..], &["--show".into()]].concat())).await?;
         let shown = String::from_utf8_lossy(&shown.stderr);
         let share = shown.lines().find_map(|line| line.strip_prefix("share_path=")).map(Path::new);
         let share = share.ok_or_else(|| Error::FirstStart("initdb --show printed no share_path".into()))?;
@@ -136,7 +143,7 @@ async fn run_initdb(pg: &Instance, config: &ServerConfig, mut args: Vec<String>)
         durable::replace(&input.join(SAMPLE_CONF), sample.as_bytes(), pg.site.run_as)?;
         args.extend(["-L".into(), input.display().to_string()]);
     }
-    let ran = run("initdb", pg.program("initdb", &args)).await;
+    let ran = run("initdb", initdb(&args)).await;
     ran.and(remove_tree(&input))
 }
 

@@ -3,12 +3,15 @@
 mod base_backup;
 mod catch_up;
 mod clone;
+pub mod cutover;
 mod held_wal;
 mod initdb;
 mod initial_sql;
 mod plan;
+mod rewind_wal;
 mod space;
 mod tablespaces;
+pub mod upgrade_check;
 mod volumes;
 
 use std::fs;
@@ -79,6 +82,17 @@ impl Rebuilder {
     ) -> Result<u64> {
         report_progress(progress("rewind", None, "shutting down PostgreSQL cleanly"));
         let own = self.shut_down_cleanly().await?;
+        self.rewind_stopped(own, address, keep_from, report_progress).await
+    }
+
+    /// Continues a rewind after the clean shutdown. `own` is the end of the local WAL.
+    async fn rewind_stopped(
+        &self,
+        own: Option<WalPosition>,
+        address: &str,
+        keep_from: Lsn,
+        report_progress: impl Fn(Progress),
+    ) -> Result<u64> {
         if let Err(why) = self.save_diverged_wal(keep_from, own.as_ref().map(|own| own.end)) {
             // The copy is only for auditing, so a failure must not keep the member from rejoining.
             tracing::warn!(%why, "could not save all diverged WAL");

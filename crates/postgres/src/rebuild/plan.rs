@@ -116,7 +116,14 @@ impl Rebuilder {
 
     /// Replaces the old copy with the staged one.
     pub(super) async fn install_copy(&self, plan: &ClonePlan) -> Result<()> {
-        self.change_volumes(&plan.volumes, Volumes::install).await?;
+        let outdated: Vec<_> =
+            plan.spaces.iter().filter(|s| s.is_outdated).filter_map(|s| s.old.clone()).collect();
+        let owner = self.pg.site.run_as;
+        let install = move |volumes: &Volumes| {
+            volumes.install()?;
+            owner.with_file_permissions(|| outdated.iter().try_for_each(|path| remove_tree(path)))
+        };
+        self.change_volumes(&plan.volumes, install).await?;
         // An earlier release may have left this behind.
         remove_tree(&self.pg.site.dir.dir().join("pgdata.old"))
     }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::config::host::HostCapabilities;
 use crate::error::{Error, Result};
+use crate::layout::{STAGING, WORKSPACES};
 
 /// Room for the WAL that a copy starts with. The WAL written during the copy cannot be known in advance.
 pub const WAL_BYTES_MIN: u64 = 16 << 20;
@@ -86,7 +87,12 @@ pub fn tree_bytes(path: &Path) -> u64 {
     let (Ok(top), Ok(entries)) = (fs::metadata(path), fs::read_dir(path)) else { return 0 };
     let size = |e: fs::DirEntry| match e.metadata() {
         Ok(m) if m.is_file() => m.len(),
-        Ok(m) if m.is_dir() && m.dev() == top.dev() && e.file_name() != crate::layout::STAGING => {
+        Ok(m)
+            if m.is_dir()
+                && m.dev() == top.dev()
+                && e.file_name() != STAGING
+                && e.file_name() != WORKSPACES =>
+        {
             tree_bytes(&e.path())
         }
         Ok(_) | Err(_) => 0,

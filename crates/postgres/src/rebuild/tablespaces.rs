@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use crate::error::{Error, Result};
 use crate::instance::Instance;
-use crate::layout::{STAGING, tablespace_links};
+use crate::layout::{STAGING, major_of, tablespace_links, version_directory};
 use crate::rebuild::CloneParams;
 use crate::rebuild::space::nearest_existing;
 use crate::rebuild::volumes::require_writable;
@@ -26,6 +26,8 @@ pub struct Tablespace {
     local_path: PathBuf,
     /// The existing local directory of this tablespace, which the clone replaces.
     pub old: Option<PathBuf>,
+    /// `old` is of an earlier major version, so the clone has another name.
+    pub is_outdated: bool,
 }
 
 impl Tablespace {
@@ -77,8 +79,11 @@ pub async fn locate(
             return Err(Error::TablespaceTaken { name, path: local_path.join(version) });
         }
         require_writable(nearest_existing(&local_path), pg.site.run_as)?;
-        let old = linked.then(|| local_path.join(version));
-        all.push(Tablespace { oid, source_path, local_path, old });
+        let current = local_path.join(version);
+        let outdated = version_directory(&local_path, major_of(&pg.site.dir.pgdata()))
+            .filter(|own| linked && *own != current);
+        let (is_outdated, old) = (outdated.is_some(), outdated.or(linked.then_some(current)));
+        all.push(Tablespace { oid, source_path, local_path, old, is_outdated });
     }
     Ok(all)
 }

@@ -18,7 +18,10 @@ use os::{RunAs, durable};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use crate::error::{Error, Result};
-use crate::layout::{LOST_AND_FOUND, NodeDir, STAGING, is_vacant, is_volume, remove_tree, tablespace_links};
+use crate::layout::{
+    LOST_AND_FOUND, MAIN_CONF, NodeDir, STAGING, WORKSPACES, is_vacant, is_volume, remove_tree,
+    tablespace_links,
+};
 
 /// Marks a staged copy that is complete and durable.
 const COMPLETE: &str = "tanist.complete";
@@ -26,7 +29,7 @@ const COMPLETE: &str = "tanist.complete";
 const CLEARED: &str = "tanist.cleared";
 const PG_VERSION: &str = "PG_VERSION";
 /// A directory with one of these entries is, or was, a data directory.
-const DATA_DIRECTORY_SIGNS: [&str; 4] = [PG_VERSION, "base", "global", "pg_tblspc"];
+const DATA_DIRECTORY_SIGNS: [&str; 5] = [PG_VERSION, MAIN_CONF, "base", "global", "pg_tblspc"];
 
 /// Where this host stores the data directory and the WAL.
 #[derive(Clone, Debug)]
@@ -182,7 +185,7 @@ impl Volumes {
             durable::remove(&real.join(PG_VERSION))?;
             for entry in entries(&real)? {
                 let name = name_of(&entry);
-                let stays = [STAGING, LOST_AND_FOUND].contains(&name)
+                let stays = [STAGING, WORKSPACES, LOST_AND_FOUND].contains(&name)
                     || except.contains(&name)
                     || (entry.is_dir() && is_volume(&entry))
                     || in_use.iter().any(|path| path.starts_with(&entry));
@@ -199,17 +202,10 @@ impl Volumes {
     fn delete_old_wal(&self) -> Result<()> {
         let Some(wal) = &self.wal else { return Ok(()) };
         self.owner.with_file_permissions(|| {
-            for entry in entries(wal)? {
-                let name = name_of(&entry);
-                let stem = name.split('.').next().unwrap_or_default();
-                let is_wal = [8, 24].contains(&stem.len()) && stem.bytes().all(|b| b.is_ascii_hexdigit());
-                let is_temporary = ["xlogtemp", "tanist", "RECOVERYXLOG", "RECOVERYHISTORY"].contains(&stem);
-                if (!entry.is_dir() && (is_wal || is_temporary))
-                    || ["archive_status", "summaries"].contains(&name)
-                {
-                    remove_entry(&entry)?;
-                }
-            }
+            entries(wal)?
+                .iter()
+                .filter(|entry| is_wal_entry(entry))
+                .try_for_each(|entry| remove_entry(entry))?;
             Ok(durable::sync_dir(wal)?)
         })
     }
@@ -268,9 +264,18 @@ fn bad(path: &Path, why: &str) -> Error {
 }
 
 /// Whether a top-level entry holds database state, unlike a log directory.
-fn is_database_entry(name: &str) -> bool {
+pub(super) fn is_database_entry(name: &str) -> bool {
     let of_postgres = name.starts_with("pg_") && !name.contains('.');
     ["base", "global"].contains(&name) || (of_postgres && !["pg_log", "pg_stat_tmp"].contains(&name))
+}
+
+/// Whether an entry of `pg_wal` belongs to PostgreSQL or Tanist.
+pub(super) fn is_wal_entry(entry: &Path) -> bool {
+    let name = name_of(entry);
+    let stem = name.split('.').next().unwrap_or_default();
+    let is_wal = [8, 24].contains(&stem.len()) && stem.bytes().all(|b| b.is_ascii_hexdigit());
+    let is_temporary = ["xlogtemp", "tanist", "RECOVERYXLOG", "RECOVERYHISTORY"].contains(&stem);
+    (!entry.is_dir() && (is_wal || is_temporary)) || ["archive_status", "summaries"].contains(&name)
 }
 
 /// Moves the entries of `from` into `to`. Skips names that are already a directory or a link to one there,
@@ -285,7 +290,7 @@ fn move_entries(from: &Path, to: &Path, except: &[&str]) -> Result<()> {
     Ok(durable::sync_dir(to)?)
 }
 
-fn copy_tree(from: &Path, to: &Path, owner: RunAs) -> Result<()> {
+pub(super) fn copy_tree(from: &Path, to: &Path, owner: RunAs) -> Result<()> {
     durable::make_dir(to, 0o700, owner)?;
     for entry in entries(from)? {
         let destination = to.join(entry.file_name().unwrap_or_default());
@@ -300,7 +305,7 @@ fn copy_tree(from: &Path, to: &Path, owner: RunAs) -> Result<()> {
 }
 
 /// Lists a directory; empty if it does not exist.
-fn entries(dir: &Path) -> Result<Vec<PathBuf>> {
+pub(super) fn entries(dir: &Path) -> Result<Vec<PathBuf>> {
     match fs::read_dir(dir) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
         listed => {
@@ -313,15 +318,15 @@ fn remove_entry(path: &Path) -> Result<()> {
     if path.is_dir() { remove_tree(path) } else { fs::remove_file(path).map_err(Error::file("remove", path)) }
 }
 
-fn rename(from: &Path, to: &Path) -> Result<()> {
+pub(super) fn rename(from: &Path, to: &Path) -> Result<()> {
     fs::rename(from, to).map_err(Error::file("rename", from))
 }
 
-fn real_path(path: &Path) -> Result<PathBuf> {
+pub(super) fn real_path(path: &Path) -> Result<PathBuf> {
     fs::canonicalize(path).map_err(Error::file("resolve", path))
 }
 
-fn name_of(path: &Path) -> &str {
+pub(super) fn name_of(path: &Path) -> &str {
     path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 

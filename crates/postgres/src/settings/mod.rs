@@ -5,7 +5,7 @@
 
 pub mod pending;
 pub mod roles;
-mod shared_memory;
+pub(crate) mod shared_memory;
 pub(crate) mod trial_start;
 pub mod validate;
 

@@ -23,7 +23,7 @@ const PROCESSES: [&str; 5] = [
 ];
 
 /// Why the shared memory does not fit. `proposed` and `current` return the value of a parameter in its base unit.
-pub(super) fn objection(
+pub(crate) fn objection(
     scope: MemoryScope,
     proposed: impl Fn(&str) -> Option<String>,
     current: impl Fn(&str) -> Option<String>,

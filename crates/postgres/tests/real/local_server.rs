@@ -95,8 +95,12 @@ async fn attach_with_pid(dir: &Path, server: &TestServer, pid: Option<i32>) -> L
     };
     let site = ServerEnvironment {
         log: server.dir.join("log"),
+        programs: postgres::SelectedPrograms::new(
+            Programs::find(&server.bin).unwrap(),
+            node.dir(),
+            &server.bin,
+        ),
         dir: node,
-        programs: Programs::find(&server.bin).unwrap(),
         run_as: RunAs::for_server().unwrap(),
         secrets: Keyring::new(Secrets::generate().unwrap()),
         transport: Transport::Plain,

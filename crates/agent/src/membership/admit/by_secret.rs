@@ -35,8 +35,8 @@ impl SecretAdmission<'_> {
     pub async fn respond(&self, proven: &ProvenRequest) -> Bytes {
         match &proven.request {
             SeedRequest::Query(_) | SeedRequest::Objection { .. } => proven.respond(&Ok(None::<Applicant>)),
-            SeedRequest::Admit { applicant, request } => {
-                proven.respond(&self.admit(applicant, request).await)
+            SeedRequest::Admit { applicant, request, majors } => {
+                proven.respond(&self.admit(applicant, request, majors).await)
             }
             SeedRequest::Api { cluster } => proven.respond(&self.grant_api(cluster)),
             SeedRequest::Proxy { cluster, name, request } => {
@@ -47,10 +47,14 @@ impl SecretAdmission<'_> {
 
     /// Admits the host as a member. The cluster state changes only after every check has passed, because a
     /// refused host keeps retrying.
-    async fn admit(&self, applicant: &Applicant, asked: &AdmitRequest) -> AdmitResponse {
+    async fn admit(&self, applicant: &Applicant, asked: &AdmitRequest, majors: &[u32]) -> AdmitResponse {
+        // A clone uses the cluster's version wherever the host has it. The host does not know `--pg-bin` yet.
+        let upgrade = self.shared.state().last_upgrade().cloned();
+        let major = upgrade.map_or(self.major, |plan| plan.pg_bin.is_none().then_some(plan.to));
+        let major = major.filter(|major| !majors.contains(major));
         let (name, theirs) = (&asked.name, &applicant.declaration);
         // Do not compare the seed lists, because they are allowed to change once the cluster exists.
-        let ours = Declaration { seeds: theirs.seeds.clone(), ..declaration(self.config, self.major) };
+        let ours = Declaration { seeds: theirs.seeds.clone(), ..declaration(self.config, major) };
         if let Some(difference) = theirs.difference(&ours) {
             return Err(format!("TAN0065: {difference}. Use the same declaration on all hosts"));
         }
@@ -66,7 +70,7 @@ impl SecretAdmission<'_> {
                 "TAN0066: a member named '{name}' is already running. Set TANIST_NAME to a unique name"
             ));
         }
-        if asked.sysid != 0 && asked.sysid != state.sysid {
+        if asked.sysid != 0 && asked.sysid != state.sysid && !state.is_former_sysid(asked.sysid) {
             return Err(
                 "TAN0071: this host has the database of another cluster. Use an empty data_dir".into()
             );

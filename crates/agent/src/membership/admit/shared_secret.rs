@@ -37,7 +37,13 @@ pub(crate) enum SeedRequest {
     /// same as for `Query`.
     Objection { cluster: String, name: NodeId },
     /// Requests admission as a member. Returns an `AdmitGrant`.
-    Admit { applicant: Box<Applicant>, request: Box<AdmitRequest> },
+    Admit {
+        applicant: Box<Applicant>,
+        request: Box<AdmitRequest>,
+        /// All major versions of PostgreSQL that the host has.
+        #[serde(default)]
+        majors: Vec<u32>,
+    },
     /// Enrolls a standalone proxy with this certificate request. Returns a `ProxyGrant`.
     Proxy { cluster: String, name: NodeId, request: String },
     /// Asks for what a client of the HTTP API needs. Returns an `ApiGrant`.

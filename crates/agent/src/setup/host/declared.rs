@@ -142,7 +142,7 @@ fn major(config: &HostConfig) -> Result<Option<u32>, HostError> {
             "TAN0039: could not find a PostgreSQL installation. Install one, or set TANIST_POSTGRES_BIN_DIR";
         return Err(HostError::Declared(why.into()));
     }
-    Ok(Some(Programs::find(&server.bin_dir)?.version.major()))
+    Ok(Some(Programs::for_member(&config.data_dir, &server.bin_dir)?.version.major()))
 }
 
 fn check_writable(dir: &Path) -> Result<(), HostError> {

@@ -8,6 +8,7 @@ use failover::founding::{Applicant, Founding, FoundingRecord, FoundingStep, Pled
 use host_config::HostConfig;
 use os::{RunAs, durable};
 use peers::{PendingJoin, certs, unverified};
+use postgres::Programs;
 use postgres::layout::is_vacant;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -131,6 +132,7 @@ async fn take_rounds(config: &HostConfig, me: &Applicant) -> Result<(), HostErro
             FoundingStep::RequestPledges if is_second_round => {}
             FoundingStep::RequestPledges => continue,
             FoundingStep::Found(standbys) => {
+                check_configured_programs(config)?;
                 match &config.restore {
                     Some(section) if staged.is_none() => {
                         staged = Box::pin(from_backup::attempt(config, section, &mut pause)).await;
@@ -181,6 +183,11 @@ async fn query(config: HostConfig, seed: String, request: SeedRequest) -> SeedRe
     }
 }
 
+/// A host may join with another version than `postgres.bin_dir` names, but must not create a cluster with it.
+fn check_configured_programs(config: &HostConfig) -> Result<(), HostError> {
+    Ok(config.postgres.iter().try_for_each(|server| Programs::find(&server.bin_dir).map(drop))?)
+}
+
 /// A new private key, and the request to be admitted with it.
 fn admission_request(config: &HostConfig, me: &Applicant) -> Result<(String, SeedRequest), HostError> {
     let (key, request) = certs::request(&config.name)?;
@@ -195,5 +202,10 @@ fn admission_request(config: &HostConfig, me: &Applicant) -> Result<(String, See
         zone: config.zone.clone(),
         sysid: ControlFile::read(&paths::pgdata(config)).map_or(0, |found| found.sysid),
     };
-    Ok((key, SeedRequest::Admit { applicant: Box::new(me.clone()), request: Box::new(request) }))
+    let majors = config
+        .postgres
+        .iter()
+        .flat_map(|server| Programs::installed_majors(&config.data_dir, &server.bin_dir))
+        .collect();
+    Ok((key, SeedRequest::Admit { applicant: Box::new(me.clone()), request: Box::new(request), majors }))
 }

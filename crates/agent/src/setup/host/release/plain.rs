@@ -98,7 +98,9 @@ impl UnmanagedServer {
         };
         let answer = asked.await.map_err(|e| no(format!("could not query PostgreSQL ({e})")))?;
         let mut facts: ServerFacts = serde_json::from_str(&answer).map_err(|e| no(e.to_string()))?;
-        let major = Programs::find(&server.bin_dir)?.differences.major;
+        let programs = Programs::for_member(&host.data_dir, &server.bin_dir)?;
+        let server = PostgresSection { bin_dir: programs.bin_dir().to_owned(), ..server.clone() };
+        let major = programs.differences.major;
         if major < OLDEST_MAJOR {
             return Err(no(format!(
                 "the host runs PostgreSQL {major}, but 'tanist release' requires {OLDEST_MAJOR} or newer"
@@ -118,7 +120,7 @@ impl UnmanagedServer {
         let debian = wants_unit && server.bin_dir == Path::new(&format!("/usr/lib/postgresql/{major}/bin"));
         let conf = if debian { format!("/etc/postgresql/{major}/{name}").into() } else { pgdata.clone() };
         let instance = debian.then(|| format!("{major}-{name}"));
-        let (server, owner) = (server.clone(), RunAs::for_server()?);
+        let owner = RunAs::for_server()?;
         let plain = Self { pgdata, conf, instance, home, server, owner, facts, role };
         plain.check(to.is_some()).map_err(no)?;
         plain.files()?;

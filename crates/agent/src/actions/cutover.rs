@@ -1,0 +1,102 @@
+//! The actions of a major upgrade or a restore in place, and what an epoch changes about other actions.
+
+use cluster::election_state::RebuildMethod;
+use cluster::epoch::{CutoverPlan, CutoverTask, Purpose, ShutdownPoint};
+use cluster::operation::Step;
+use cluster::{ClusterState, MemberId};
+use failover::ActionOutcome;
+use postgres::Result;
+use postgres::version::Version;
+use tokio::sync::Mutex;
+use wal::control_file::ControlFile;
+
+use super::context::{ActionContext, cancelled_error};
+use crate::backups::epoch::{archive_remaining, keep_remaining};
+use crate::wal_transfer::staged;
+
+/// An aborted task runs until its next `await`, so the next one waits for this lock.
+static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
+
+impl ActionContext {
+    pub(super) async fn cut_over(&self, id: u64, task: &CutoverTask) -> Result<ActionOutcome> {
+        let _alone = ONE_AT_A_TIME.lock().await;
+        let (state, rebuilder) = (self.view.state(), &self.local.rebuilder);
+        match (task, recorded(&state, id)) {
+            (CutoverTask::Archive, _) => archive_remaining(&self.local, &state).await?,
+            (CutoverTask::Thaw, _) => rebuilder.thaw(id).await?,
+            (CutoverTask::Freeze, Some((plan, previous, _))) => {
+                rebuilder.freeze(id, previous, plan.purpose.is_upgrade()).await?;
+            }
+
+            (CutoverTask::Convert, Some((CutoverPlan { purpose: Purpose::Upgrade(plan), .. }, ..))) => {
+                // A repeated task may find that `pg_upgrade` has renamed the control file.
+                if self.local_sysid() == Some(state.sysid) {
+                    keep_remaining(&self.local, &state).await?;
+                }
+                return rebuilder.convert(id, plan).await.map(ActionOutcome::Converted);
+            }
+            (CutoverTask::Receive { from }, Some((_, _, Some(base)))) => {
+                let workspace = rebuilder.clear_for_catalogs(id).await?;
+                if workspace.completed().is_none() {
+                    staged::fetch_catalogs(&self.peers, &state, from, &workspace).await?;
+                    tracing::info!("received the catalogs of the new version");
+                    rebuilder.link_upgraded(workspace, base.clone()).await?;
+                }
+            }
+            (CutoverTask::Install, _) => {
+                self.local.archiver.follow_archiving(None, None).await?;
+                rebuilder.install_staged(id, state.last_upgrade()).await?;
+            }
+            (CutoverTask::Freeze | CutoverTask::Convert | CutoverTask::Receive { .. }, _) => {
+                return Err(cancelled_error("that step has ended"));
+            }
+        }
+        Ok(ActionOutcome::Done)
+    }
+
+    /// Creates the slots that a new epoch's directory lacks. The partners need theirs to acknowledge the first
+    /// commit, and the others keep the WAL from the start of the epoch.
+    /// It runs beside the promotion.
+    pub(super) fn create_first_slots(&self) {
+        if self.view.state().cutover_step() != Some(Step::Start) {
+            return;
+        }
+        let (local, slots) = (self.local.clone(), self.view.slots());
+        self.runtime.spawn(async move {
+            if let Err(why) = local.keep_slots(&slots).await {
+                tracing::warn!(%why, "could not create the replication slots yet");
+            }
+        });
+    }
+
+    /// Switches to the programs of the primary's version, and removes staged files that are in the way.
+    pub(super) async fn prepare_rebuild(&self, leader: &MemberId, how: RebuildMethod) -> Result<()> {
+        let (state, snapshot, site) = (self.view.state(), self.shared.snapshot(), self.local.site());
+        let server = snapshot.reports.get(&leader.node).and_then(|(report, _)| report.server.as_ref());
+        let reported =
+            server.filter(|s| s.sysid == state.sysid && s.version != 0).map(|s| Version(s.version).major());
+        let upgrade = state.last_upgrade();
+        if let Some(major) = reported.or(upgrade.map(|plan| plan.to)) {
+            site.programs.select(major, upgrade.and_then(|plan| plan.pg_bin.as_deref()), site.run_as).await?;
+        }
+        self.local
+            .rebuilder
+            .discard_workspaces(state.epoch().map(|epoch| epoch.id), how == RebuildMethod::Rewind)
+            .await
+    }
+
+    pub(super) fn local_sysid(&self) -> Option<u64> {
+        ControlFile::read(&self.local.site().dir.pgdata()).ok().map(|control| control.sysid)
+    }
+}
+
+/// The plan of cutover `id`, the old database and, once it is staged, the new one.
+fn recorded(state: &ClusterState, id: u64) -> Option<(&CutoverPlan, &ShutdownPoint, Option<&ShutdownPoint>)> {
+    match (state.cutover.as_deref(), state.epoch()) {
+        (Some(cutover), _) if cutover.id == id => {
+            Some((&cutover.plan, cutover.previous.as_ref()?, cutover.base.as_ref()))
+        }
+        (_, Some(epoch)) if epoch.id == id => Some((&epoch.plan, &epoch.previous, Some(&epoch.base))),
+        _ => None,
+    }
+}

@@ -1,0 +1,355 @@
+//! Major upgrades of real clusters. `upgrade_checks` covers the refusals, and `cutover_faults` the crashes.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+
+use playground::layout::{ClusterOptions, PlannedNode};
+use postgres::RunAs;
+use test_support::pg_major;
+
+use crate::backups::commands::{assert_fails, limited, stdout};
+use crate::backups::repository::Repository;
+use crate::backups::source::{self, MANUAL, sql};
+use crate::harness::{
+    TestCluster, end_without_client_errors, local_sql, pg_bin, run_test, tanist, wait_until,
+};
+use crate::operations::release;
+use crate::proxy::client;
+use crate::servers::{EtcdCluster, is_there};
+use crate::upgrade_checks;
+
+const CONTENTS: &str = "CREATE EXTENSION amcheck;
+    CREATE TABLE stock (id serial PRIMARY KEY, tags int[], note text);
+    CREATE INDEX ON stock USING gin (tags);
+    ALTER TABLE stock ALTER note SET STORAGE EXTERNAL;
+    INSERT INTO stock (tags, note) SELECT ARRAY[n % 9], repeat(md5(n::text), n % 90) FROM generate_series(1, 900) n;
+    DELETE FROM stock WHERE id % 11 = 0;
+    CREATE UNLOGGED TABLE cache AS SELECT 1 AS one;
+    SELECT lo_from_bytea(4711, 'a large object')";
+const HASH: &str = "SELECT md5(string_agg(stock::text, '' ORDER BY id)), lo_get(4711) FROM stock";
+
+/// The table `stock` before an upgrade.
+struct Stock {
+    hash: String,
+    /// Each member's file, held open so that a copy cannot reuse its inode.
+    files: Vec<(PlannedNode, File)>,
+}
+
+impl Stock {
+    async fn read(cluster: &TestCluster) -> Self {
+        let (hash, mut files) = (sql(cluster, &cluster.leader().await, HASH), Vec::new());
+        for node in cluster.stage.plan.data_nodes() {
+            wait_until(|| local_sql(cluster, node, HASH).as_ref() == Ok(&hash), "the table to be replayed")
+                .await;
+            files.push((node.clone(), File::open(table_file(cluster, node)).unwrap()));
+        }
+        Self { hash, files }
+    }
+
+    /// Checks that every member runs `programs` with intact data, and that only `cloned` has new data files.
+    async fn check(&self, cluster: &TestCluster, programs: &Path, cloned: Option<&PlannedNode>) {
+        let (major, version) =
+            (pg_major(programs).to_string(), "SELECT current_setting('server_version_num')::int / 10000");
+        for (node, _) in &self.files {
+            wait_until(|| local_sql(cluster, node, version).as_ref() == Ok(&major), "the expected version")
+                .await;
+        }
+        cluster.whole().await;
+        for (node, file) in &self.files {
+            assert_eq!(sql(cluster, node, HASH), self.hash, "{}", node.name);
+            let is_copy =
+                table_file(cluster, node).metadata().unwrap().ino() != file.metadata().unwrap().ino();
+            assert_eq!(is_copy, cloned.is_some_and(|cloned| cloned.name == node.name), "{}", node.name);
+            let mut amcheck = limited(programs.join("pg_amcheck"));
+            amcheck.args([
+                "--heapallindexed",
+                "--exclude-table=cache",
+                "-Upostgres",
+                "-p",
+                &node.postgres.to_string(),
+            ]);
+            assert_eq!(stdout(amcheck.arg("-h").arg(cluster.stage.plan.node_dir(node).join("run"))), "");
+        }
+    }
+}
+
+fn pgdata(cluster: &TestCluster, node: &PlannedNode) -> PathBuf {
+    cluster.stage.plan.node_dir(node).join("pgdata")
+}
+
+fn table_file(cluster: &TestCluster, node: &PlannedNode) -> PathBuf {
+    pgdata(cluster, node).join(sql(cluster, node, "SELECT pg_relation_filepath('stock')"))
+}
+
+fn old_programs() -> PathBuf {
+    Some(pg_bin())
+        .filter(|installed| (14..18).contains(&pg_major(installed)))
+        .unwrap_or_else(|| release("17"))
+}
+
+async fn begin(name: &str, customize: impl FnOnce(&mut ClusterOptions)) -> TestCluster {
+    let customize = |options: &mut ClusterOptions| {
+        options.pg_bin = Some(old_programs());
+        customize(options);
+    };
+    let cluster = TestCluster::begin_behind_proxy_with(name, customize).await;
+    // The checks run on all members at once, which share the processors here.
+    tanist(&cluster, &["settings", "set", "failure_detection_ms=5000"]);
+    sql(&cluster, &cluster.leader().await, CONTENTS);
+    cluster
+}
+
+fn upgrade(cluster: &TestCluster, new: &Path) -> std::process::Command {
+    source::command(
+        cluster,
+        &["upgrade", "--to", &pg_major(new).to_string(), "--pg-bin", new.to_str().unwrap(), "--yes"],
+    )
+}
+
+/// Upgrades a cluster in which every member must keep its data files.
+async fn upgrade_and_check(cluster: &TestCluster, new: &Path) {
+    let stock = Stock::read(cluster).await;
+    stdout(&mut upgrade(cluster, new));
+    stock.check(cluster, new, None).await;
+}
+
+async fn fail_over_and_end(cluster: TestCluster) {
+    cluster.lose_leader().await;
+    end_without_client_errors(cluster).await;
+}
+
+async fn stop_standby(cluster: &TestCluster) -> PlannedNode {
+    let standby = cluster.standby().await;
+    cluster.stage.stop(&standby);
+    let is_out = |s: &api::Status| s.sync.names.len() == 1 && s.problems.iter().any(|p| p.code == "TAN0612");
+    cluster.wait_until("the standby to count as unreachable", is_out).await;
+    standby
+}
+
+fn append(file: PathBuf, text: &str) {
+    fs::write(&file, fs::read_to_string(&file).unwrap_or_default() + text).unwrap();
+}
+
+#[test]
+fn major_upgrade_under_load_causes_no_client_error_and_copies_no_table() {
+    run_test(async {
+        let (new, cluster) = (release("18"), begin("major", |_| {}).await);
+        for node in cluster.stage.plan.data_nodes() {
+            append(pgdata(&cluster, node).join("own.conf"), &format!("site.name = '{}'\n", node.name));
+            append(pgdata(&cluster, node).join("postgresql.conf"), "include 'own.conf'\n");
+        }
+        upgrade_checks::bad_input_is_refused(&cluster, &new).await;
+        let (stock, reader) = (Stock::read(&cluster).await, client(&cluster.stage.document().read_url).await);
+        let frozen = cluster.stage.plan.node_dir(&cluster.leader().await).join("frozen.json");
+        let (mut command, mut reads_in_pause) = (upgrade(&cluster, &new), 0);
+        let upgrading = std::thread::spawn(move || stdout(&mut command));
+        while !upgrading.is_finished() {
+            let was_paused = frozen.exists();
+            reader.simple_query("SELECT count(*), pg_sleep(0.02) FROM stock").await.unwrap();
+            reads_in_pause += u32::from(was_paused && frozen.exists());
+        }
+        upgrading.join().unwrap();
+        assert!(reads_in_pause >= 5, "only {reads_in_pause} reads were served while the primary was stopped");
+        upgrade_checks::follow_up_commands_are_idempotent(&cluster, &new);
+        stock.check(&cluster, &new, None).await;
+        for node in cluster.stage.plan.data_nodes() {
+            assert_eq!(sql(&cluster, node, "SHOW site.name"), node.name.as_str());
+        }
+        fail_over_and_end(cluster).await;
+    });
+}
+
+/// Turns each member's data directory and `pg_wal` into links, and moves `stock` to a tablespace.
+async fn spread_over_volumes(cluster: &mut TestCluster) {
+    let (primary, plan) = (cluster.leader().await, &cluster.stage.plan);
+    let space = |node| plan.node_dir(node).join("space");
+    for node in plan.data_nodes() {
+        os::durable::make_dir(&space(node), 0o700, RunAs::for_server().unwrap()).unwrap();
+    }
+    sql(cluster, &primary, &format!("CREATE TABLESPACE space LOCATION '{}'", space(&primary).display()));
+    let oid = sql(cluster, &primary, "SELECT oid FROM pg_tablespace WHERE spcname = 'space'");
+    sql(cluster, &primary, "CHECKPOINT");
+    sql(cluster, &primary, "DELETE FROM stock WHERE id = 1");
+    Stock::read(cluster).await;
+    cluster.load.take().unwrap().finish().await;
+    cluster.stage.stop_all();
+    let version = fs::read_dir(space(&primary)).unwrap().next().unwrap().unwrap().file_name();
+    for node in plan.data_nodes() {
+        // On one host, each standby needs a location of its own.
+        let (dir, link) = (plan.node_dir(node), pgdata(cluster, node).join("pg_tblspc").join(&oid));
+        os::durable::make_dir(&space(node).join(&version), 0o700, RunAs::for_server().unwrap()).unwrap();
+        fs::remove_file(&link).unwrap();
+        symlink(space(node), link).unwrap();
+        for (path, volume) in [("pgdata/pg_wal", "wal-volume"), ("pgdata", "data-volume")] {
+            fs::rename(dir.join(path), dir.join(volume)).unwrap();
+            symlink(dir.join(volume), dir.join(path)).unwrap();
+        }
+        cluster.stage.start(node).unwrap();
+    }
+    cluster.whole().await;
+    cluster.stage.start_proxy().unwrap();
+    cluster.load = Some(TestCluster::load(&cluster.stage.document().write_url, 200));
+    sql(
+        cluster,
+        &cluster.leader().await,
+        "ALTER TABLE stock SET TABLESPACE space; DELETE FROM stock WHERE id = 2",
+    );
+}
+
+/// A copy of the programs `new` whose `pg_upgrade` reports a failure after it has converted the live directory.
+fn failing_programs(cluster: &TestCluster, new: &Path) -> PathBuf {
+    let dir = cluster.stage.plan.dir.join("failing");
+    fs::create_dir(&dir).unwrap();
+    for program in fs::read_dir(new).unwrap().flatten().filter(|program| program.file_name() != "pg_upgrade")
+    {
+        symlink(program.path(), dir.join(program.file_name())).unwrap();
+    }
+    let verdict = r#"case "$*" in *--check*) ;; *"/pgdata "*) exit 1 ;; esac"#;
+    fs::write(
+        dir.join("pg_upgrade"),
+        format!("#!/bin/sh\n{}/pg_upgrade \"$@\" || exit\n{verdict}\n", new.display()),
+    )
+    .unwrap();
+    fs::set_permissions(dir.join("pg_upgrade"), fs::Permissions::from_mode(0o755)).unwrap();
+    dir
+}
+
+#[test]
+fn soak_failed_pg_upgrade_rolls_back_and_the_next_keeps_tablespaces_and_volumes() {
+    run_test(async {
+        let (new, mut cluster) = (release("18"), begin("major-volumes", |_| {}).await);
+        spread_over_volumes(&mut cluster).await;
+        let (stock, term) = (Stock::read(&cluster).await, cluster.term().await);
+        assert_fails(upgrade(&cluster, &failing_programs(&cluster, &new)), "TAN1103");
+        cluster.next_term(term).await;
+        stock.check(&cluster, &old_programs(), None).await;
+
+        upgrade_and_check(&cluster, &new).await;
+        // A base backup must omit the old files, which are inside the data directory here.
+        let (standby, since) = (cluster.standby().await, cluster.revision().await);
+        cluster.reinit(&standby).await;
+        cluster.wait_until_rejoined(&standby, since).await;
+        assert!(!pgdata(&cluster, &standby).join(postgres::layout::WORKSPACES).exists());
+        tanist(&cluster, &["upgrade", "--remove-old", "--yes"]);
+        stock.check(&cluster, &new, Some(&standby)).await;
+        for node in cluster.stage.plan.data_nodes() {
+            let dir = cluster.stage.plan.node_dir(node);
+            assert!(dir.join("pgdata").is_symlink() && dir.join("pgdata/pg_wal").is_symlink());
+            assert!(table_file(&cluster, node).canonicalize().unwrap().starts_with(dir.join("space")));
+            assert_eq!(fs::read_dir(dir.join("space")).unwrap().count(), 1, "{}", node.name);
+        }
+        fail_over_and_end(cluster).await;
+    });
+}
+
+#[test]
+fn soak_major_upgrade_with_etcd_and_a_wal_witness() {
+    if !is_there("soak_major_upgrade_with_etcd_and_a_wal_witness") {
+        return;
+    }
+    let etcd = EtcdCluster::start(1, None);
+    run_test(async {
+        let (new, store) = (release("18"), format!("etcd={}", etcd.urls().join(",")).parse().unwrap());
+        let cluster =
+            begin("major-witness", |o| (o.nodes, o.wal_witness, o.store) = (Some(2), true, Some(store)))
+                .await;
+        upgrade_and_check(&cluster, &new).await;
+        // The next primary can commit only if the witness stores the new version's WAL.
+        fail_over_and_end(cluster).await;
+    });
+}
+
+#[test]
+fn soak_standby_that_lacks_one_update_is_cloned_although_the_old_programs_are_gone() {
+    run_test(async {
+        let (new, installed) = (release("18"), test_support::temp_dir());
+        let old = installed.path().join(format!("pg-{}", pg_major(&old_programs())));
+        symlink(old_programs().parent().unwrap(), &old).unwrap();
+        symlink(new.parent().unwrap(), installed.path().join("pg-18")).unwrap();
+        let mut cluster = begin("major-behind", |o| o.pg_bin = Some(old.join("bin"))).await;
+        cluster.load.take().unwrap().finish().await;
+        cluster.stage.plan.pg_bin.clone_from(&new);
+        let (mut stock, primary) = (Stock::read(&cluster).await, cluster.leader().await);
+        let absent = stop_standby(&cluster).await;
+        sql(&cluster, &primary, "UPDATE stock SET id = -1 WHERE id = 900");
+        stock.hash = sql(&cluster, &primary, HASH);
+        tanist(&cluster, &["upgrade", "--to", "18", "--skip-unreachable", "--yes"]);
+        fs::remove_file(old).unwrap();
+        cluster.stage.start(&absent).unwrap();
+        stock.check(&cluster, &new, Some(&absent)).await;
+        assert!(
+            fs::read_to_string(cluster.stage.plan.node_dir(&absent).join("tanist.log"))
+                .unwrap()
+                .contains("TAN1104")
+        );
+        cluster.load = Some(TestCluster::load(&cluster.stage.document().write_url, 200));
+        fail_over_and_end(cluster).await;
+    });
+}
+
+#[test]
+fn soak_upgrade_from_17_keeps_logical_slots_and_an_emptied_member_clones_the_new_version() {
+    run_test(async {
+        let (new, cluster) = (release("18"), begin("major-17", |o| o.pg_bin = Some(release("17"))).await);
+        tanist(&cluster, &["settings", "set", "wal_level=logical"]);
+        tanist(&cluster, &["restart"]);
+        cluster.whole().await;
+        let (stock, primary) = (Stock::read(&cluster).await, cluster.leader().await);
+        let absent = stop_standby(&cluster).await;
+        fs::remove_dir_all(pgdata(&cluster, &absent)).unwrap();
+        sql(
+            &cluster,
+            &primary,
+            "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding', false, false, true)",
+        );
+        // The consumer exits when the primary shuts down.
+        let mut consumer = limited(new.join("pg_recvlogical"));
+        consumer.args([
+            "--start",
+            "--no-loop",
+            "--slot=cdc",
+            "-dpostgres",
+            "-Upostgres",
+            "-p",
+            &primary.postgres.to_string(),
+        ]);
+        consumer.arg("-h").arg(cluster.stage.plan.node_dir(&primary).join("run"));
+        let mut consumer = consumer.arg("-f").arg(cluster.stage.plan.dir.join("decoded")).spawn().unwrap();
+        let slot = |node, column| {
+            local_sql(
+                &cluster,
+                node,
+                &format!("SELECT {column} FROM pg_replication_slots WHERE slot_name = 'cdc'"),
+            )
+        };
+        wait_until(|| slot(&primary, "active").as_deref() == Ok("t"), "the consumer").await;
+        stdout(upgrade(&cluster, &new).arg("--skip-unreachable"));
+        consumer.wait().unwrap();
+        cluster.stage.start(&absent).unwrap();
+        stock.check(&cluster, &new, Some(&absent)).await;
+        assert!(
+            sql(&cluster, &primary, "SELECT data FROM pg_logical_slot_get_changes('cdc', NULL, NULL)")
+                .contains("INSERT")
+        );
+        for node in cluster.stage.plan.data_nodes().filter(|node| node.name != primary.name) {
+            wait_until(|| slot(node, "synced").as_deref() == Ok("t"), "a copy of the slot").await;
+        }
+        fail_over_and_end(cluster).await;
+    });
+}
+
+#[test]
+fn soak_upgrade_from_11_to_15_is_followed_by_a_restorable_backup() {
+    run_test(async {
+        let (new, cluster) = (release("15"), begin("major-11", |o| o.pg_bin = Some(release("11"))).await);
+        source::enable(&cluster, &Repository::directory(&cluster.stage.plan, "repository"), &MANUAL).await;
+        let (before, stock) = (source::backup(&cluster, &[]).await, Stock::read(&cluster).await);
+        stdout(&mut upgrade(&cluster, &new));
+        tanist(&cluster, &["upgrade", "--update-extensions", "--yes"]);
+        stock.check(&cluster, &new, None).await;
+        let (verified, labels) = (source::backup(&cluster, &["verify"]).await, source::labels(&cluster));
+        assert!(verified != before && labels.contains(&before), "{verified} {labels:?}");
+        fail_over_and_end(cluster).await;
+    });
+}
