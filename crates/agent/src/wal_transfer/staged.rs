@@ -1,6 +1,5 @@
 //! Transfers the staged files of a major upgrade or a restore in place. Like WAL, they go only to data members.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -44,13 +43,12 @@ impl ChunkRequest {
     }
 }
 
-/// Copies the directory that the source of a restore has staged. `tablespaces` has locations, by OID, for those that
-/// the live database lacks.
+/// Copies the directory that the source of a restore has staged.
 pub async fn copy(
     peers: &Peers,
     local: &LocalServer,
     state: &ClusterState,
-    tablespaces: &BTreeMap<String, PathBuf>,
+
     progress: impl Fn(Progress),
 ) -> Result<()> {
     let staged = state.cutover.as_deref().and_then(|cutover| Some((cutover, cutover.base.clone()?)));
@@ -64,8 +62,8 @@ pub async fn copy(
     let same = workspace.clone();
     off_loop(move || same.create()).await?;
     transfer.fetch(Path::new(MANIFEST)).await?;
-    let (same, tablespaces) = (workspace.clone(), tablespaces.clone());
-    let files = off_loop(move || same.begin_copy(&tablespaces)).await?;
+    let same = workspace.clone();
+    let files = off_loop(move || same.begin_copy()).await?;
     let (total, mut done) = (files.iter().map(|(_, bytes)| bytes).sum::<u64>(), 0);
     for (path, bytes) in files {
         if transfer.fetch(&path).await? != bytes {

@@ -3,7 +3,7 @@
 //! After `pg_upgrade --link`, a file that shares its inode with an old one is described by the old path. A standby
 //! links its own file of that path, so only the catalogs cross the network.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File, Metadata};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
@@ -90,11 +90,10 @@ impl Workspace {
         self.owner.with_file_permissions(write).map_err(Error::file("write", &path))
     }
 
-    /// Creates the directories of a received manifest. Returns the files to fetch, with their sizes. `tablespaces`
-    /// has locations, by OID, for those that the live database lacks.
-    pub fn begin_copy(&self, tablespaces: &BTreeMap<String, PathBuf>) -> Result<Vec<(PathBuf, u64)>> {
+    /// Creates the directories of a received manifest. Returns the files to fetch, with their sizes.
+    pub fn begin_copy(&self) -> Result<Vec<(PathBuf, u64)>> {
         let manifest = self.read_manifest()?;
-        self.owner.with_file_permissions(|| self.create_directories(&manifest, tablespaces))?;
+        self.owner.with_file_permissions(|| self.create_directories(&manifest))?;
         Ok(files(&manifest).map(|(path, bytes)| (Path::new(NEW).join(path), bytes)).collect())
     }
 
@@ -146,7 +145,7 @@ impl Workspace {
     pub(super) fn unpack(&self) -> Result<Manifest> {
         let (manifest, packed) = (self.read_manifest()?, self.root.join(CATALOGS));
         let (old, new) = (self.dir.pgdata(), self.pgdata());
-        self.create_directories(&manifest, &BTreeMap::new())?;
+        self.create_directories(&manifest)?;
         let catalogs = File::open(&packed).map_err(Error::file("open", &packed))?;
         for (path, bytes) in files(&manifest) {
             let path = new.join(path);
@@ -199,16 +198,15 @@ impl Workspace {
         Ok(manifest)
     }
 
-    fn create_directories(&self, manifest: &Manifest, tablespaces: &BTreeMap<String, PathBuf>) -> Result<()> {
+    fn create_directories(&self, manifest: &Manifest) -> Result<()> {
         for (path, entry) in manifest {
             let target = match entry {
                 Entry::File(_) | Entry::Link(_) => continue,
                 Entry::Directory if path == Path::new("pg_wal") => self.wal()?,
                 Entry::Directory => None,
-                Entry::Tablespace(oid, location) => Some(self.tablespace(
-                    name_of(checked(Path::new(oid))?),
-                    tablespaces.get(oid).unwrap_or(location),
-                )?),
+                Entry::Tablespace(oid, location) => {
+                    Some(self.tablespace(name_of(checked(Path::new(oid))?), location)?)
+                }
             };
             let path = self.pgdata().join(path);
             match target {
@@ -237,13 +235,8 @@ impl Workspace {
     }
 
     fn complete(&self, manifest: Manifest, expected: Option<&ShutdownPoint>) -> Result<ShutdownPoint> {
-        let pgdata = self.pgdata();
-        let wal = wal::clean_shutdown(&pgdata)?.ok_or_else(|| unusable("it was not shut down cleanly"))?.wal;
-        let sysid = wal::control_file::ControlFile::read(&pgdata)?.sysid;
-        let point = ShutdownPoint { sysid, lineage: wal.lineage, end: wal.end };
-        if expected.is_some_and(|expected| *expected != point) {
-            return Err(unusable("it differs from the primary's"));
-        }
+        let point = self.examine(expected)?;
+
         self.flush_entries(manifest)?;
         self.mark(COMPLETE, &serde_json::to_vec(&point).map_err(unusable)?)?;
         Ok(point)

@@ -89,12 +89,18 @@ impl Workspace {
         is_volume(&pg_wal).then(|| Ok(self.part("wal", &real_path(&pg_wal)?)?.join(NEW))).transpose()
     }
 
-    /// The directory for a staged tablespace. It is inside the tablespace's location on this host, or inside
-    /// `fallback` if the live database has no such tablespace.
-    pub fn tablespace(&self, oid: &str, fallback: &Path) -> Result<PathBuf> {
+    /// The directory for a staged tablespace. It is inside the tablespace's location on this host. One that has
+    /// been dropped returns to `former` if no server uses that, and otherwise goes to the member's directory.
+    pub fn tablespace(&self, oid: &str, former: &Path) -> Result<PathBuf> {
+        let is_ours =
+            fs::read_link(self.root.join("volumes").join(oid)).is_ok_and(|part| part.starts_with(former));
+        let is_unused = former.is_dir()
+            && entries(former).is_ok_and(|all| !all.iter().any(|entry| name_of(entry).starts_with("PG_")))
+            && (is_ours || !root_on(former, self.id).exists());
+        let fallback =
+            if is_unused { former.to_owned() } else { self.dir.dir().join("tablespaces").join(oid) };
         let links = self.dir.conf("pg_tblspc");
-        let location =
-            fs::read_link(links.join(oid)).map_or_else(|_| fallback.to_owned(), |to| links.join(to));
+        let location = fs::read_link(links.join(oid)).map_or(fallback, |to| links.join(to));
         Ok(self.part(oid, &location)?.join(NEW))
     }
 
