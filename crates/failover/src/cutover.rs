@@ -31,6 +31,8 @@ use crate::verdict::{Decision, WaitReason};
 
 /// How long the operation waits for an unreachable or lagging participant while the cluster still serves.
 const READY_LIMIT: Duration = Duration::from_secs(60);
+/// How long an upgrade waits for a lagging standby that is no participant.
+const CATCH_UP_LIMIT: Duration = Duration::from_secs(10);
 /// After this many failed tasks, a member gives up on the staged directory and is rebuilt.
 const FAILURES_MAX: u32 = 6;
 /// Replaces `FAILURES_MAX` until `Freeze` has succeeded. Its usual fault, missing WAL, is permanent.
@@ -63,7 +65,7 @@ pub fn partners(snapshot: ClusterSnapshot<'_>) -> BTreeSet<MemberId> {
 /// On a running primary: checkpoints and shuts down once the partners are ready.
 pub(crate) fn shut_down(view: &View<'_>) -> Option<Decision> {
     let cutover = view.state.cutover.as_deref().filter(|_| view.state.cutover_step() == Some(Step::Stop))?;
-    if obstacle(view, cutover).is_some() || overdue(view).is_some() {
+    if obstacle(view, cutover).is_some() || awaits_other_standby(view, cutover) || overdue(view).is_some() {
         return None;
     }
     let term = view.term();
@@ -107,6 +109,17 @@ fn obstacle(view: &View<'_>, cutover: &Cutover) -> Option<String> {
     others
         .find(|member| !switchover::is_ready(view, &member.node))
         .map(|member| switchover::obstacle(view, &member.node))
+}
+
+/// Whether to let a reachable standby catch up. If it missed the last checkpoint, it would have to be re-cloned.
+fn awaits_other_standby(view: &View<'_>, cutover: &Cutover) -> bool {
+    let lags = |id: &MemberId| {
+        view.fresh(id, view.timing().suspicion_ms).is_some() && !switchover::is_ready(view, &id.node)
+    };
+    let mut direct = view.data_voters().filter(|(_, m)| m.tags.delay_s == 0 && m.tags.upstream.is_none());
+    cutover.plan.purpose.is_upgrade()
+        && view.now.since(view.me.cutover.step_since) < CATCH_UP_LIMIT
+        && direct.any(|(id, _)| id.node != view.me.node && lags(&id))
 }
 
 /// Describes a participant that is being rebuilt or removed, or has been silent for `limit`.
@@ -249,23 +262,27 @@ fn enter_epoch(view: &View<'_>, epoch: &Epoch, me: &MemberId, server: &ServerRep
         let term = view.term();
         return (view.me.promises.resigned < term).then(|| Decision::act(view, Action::Fence { term }));
     }
+    // An election may need this member's promise, which it gives only with a thawed directory.
     let can_link = epoch.plan.purpose.is_upgrade()
+        && view.phase() != Phase::Revoking
         && may_try
         && record.state == MemberState::Clone
         && !record.reinit
         && !epoch.plan.includes(me)
-        && (is_frozen || server.sysid == epoch.previous.sysid);
+        && (is_frozen || (!done.has_frozen && server.sysid == epoch.previous.sysid));
     // Each failure moves on to the next participant.
     let holders = epoch.plan.participants().filter(|member| is_available(view, member));
     let holder =
         holders.collect::<Vec<_>>().into_iter().cycle().nth(done.failures.min(FAILURES_MAX) as usize);
     Some(match holder.filter(|_| can_link) {
-        Some(_) if !done.has_frozen || !is_frozen => perform(view, id, CutoverTask::Freeze),
+        Some(_) if !done.has_frozen => perform(view, id, CutoverTask::Freeze),
         None if is_frozen => perform(view, id, CutoverTask::Thaw),
         None if server.state != ServerState::Down => Decision::act(view, Action::Stop),
         _ if defers_to_participants(view, epoch, me) => {
             Decision::wait(WaitReason::Opening(epoch.plan.source.node.clone()))
         }
+        // If the new version starts nowhere, this is the last copy that the old version can read.
+        Some(from) if !view.leader_is_up() => Decision::wait(WaitReason::Opening(from.node.clone())),
         Some(from) => perform(view, id, CutoverTask::Receive { from: from.clone() }),
         None => return None,
     })
