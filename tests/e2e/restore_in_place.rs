@@ -1,13 +1,12 @@
 //! `tanist restore --in-place`, its undo, and backups across a major upgrade.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use fault_matrix::fault::{self, process::freeze};
 use guard::tree;
-use os::{RunAs, durable};
 use playground::layout::PlannedNode;
 use serde_json::Value;
 
@@ -18,7 +17,7 @@ use crate::backups::source::{
     MANUAL, archive_wal, backup, command, enable, labels, list, quiet_cluster, set, sql, switch_wal,
     wait_for_next_second, wait_until_continuous,
 };
-use crate::harness::{REWIND, TestCluster, binary, local_sql, options, run_test, wait_until};
+use crate::harness::{FULL_COPY, REWIND, TestCluster, local_sql, pg_bin, run_test, wait_until};
 
 const ROWS: &str = "SELECT string_agg(id::text, ' ' ORDER BY id) FROM orders";
 
@@ -193,6 +192,41 @@ fn soak_restore_in_place_keeps_tablespaces_and_wal_on_their_volumes() {
 }
 
 #[test]
+fn soak_delayed_standby_drops_the_abandoned_wal_and_subscriptions_are_reported() {
+    run_test(async {
+        let (cluster, repository) = quiet_cluster("in-place-delayed").await;
+        back_up_orders(&cluster, &repository).await;
+        let (primary, delayed) = (cluster.leader().await, cluster.standby().await);
+        let delay = |value| {
+            stdout(&mut command(&cluster, &["member", "set", delayed.name.as_str(), "--delay", value]))
+        };
+        delay("1h");
+        let is_delayed = || sql(&cluster, &delayed, "SHOW recovery_min_apply_delay") == "1h";
+        wait_until(is_delayed, "the delay").await;
+        sql(
+            &cluster,
+            &primary,
+            "CREATE SUBSCRIPTION feed CONNECTION '' PUBLICATION p WITH (connect = false)",
+        );
+        switch_wal(&cluster, &primary);
+        let target = insert(&cluster, 1).await;
+        insert(&cluster, 2).await;
+
+        let revision = cluster.revision().await;
+        let result = json(restore(&cluster, &target));
+        assert!(
+            ["notices", "problem"].iter().all(|key| result[key].to_string().contains("feed")),
+            "{result}"
+        );
+        assert_eq!(sql(&cluster, &delayed, ROWS), "");
+        delay("0");
+        assert_rewound(&cluster, &delayed, revision).await;
+        insert(&cluster, 3).await;
+        wait_until_rows(&cluster, "1 3").await;
+    });
+}
+
+#[test]
 fn soak_impossible_restore_in_place_changes_nothing() {
     run_test(async {
         let (cluster, repository) = quiet_cluster("in-place-refused").await;
@@ -217,19 +251,19 @@ fn soak_impossible_restore_in_place_changes_nothing() {
 #[test]
 fn soak_backup_from_before_an_upgrade_stays_restorable() {
     let tool = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tools/postgresql");
-    let new = stdout(limited(tool).arg("18+pgbackrest"));
-    assert!(!new.is_empty(), "this test needs micromamba");
+    // The distribution's pgBackRest may not support a newer PostgreSQL than the distribution's.
+    let (old_bin, new) = (stdout(limited(tool).arg("11")), pg_bin().display().to_string());
+    let major = postgres::Programs::find(&pg_bin()).unwrap().version.major().to_string();
     run_test(async {
-        let tanist = with_pgbackrest(Path::new(&new));
         let mut cluster =
-            TestCluster::begin_with("backup-upgrade", |options| options.binary = Some(tanist)).await;
+            TestCluster::begin_with("backup-upgrade", |options| options.pg_bin = Some(old_bin.into())).await;
         cluster.load.take().unwrap().finish().await;
         let repository = Repository::directory(&cluster.stage.plan, "repository");
         let old = back_up_orders(&cluster, &repository).await;
         let target = insert(&cluster, 1).await;
         insert(&cluster, 2).await;
         let primary = cluster.leader().await;
-        json(command(&cluster, &["upgrade", "--to", "18", "--pg-bin", &new, "--accept-pause", "--yes"]));
+        json(command(&cluster, &["upgrade", "--to", &major, "--pg-bin", &new, "--accept-pause", "--yes"]));
 
         let found = list(&cluster);
         assert_eq!(
@@ -246,7 +280,7 @@ fn soak_backup_from_before_an_upgrade_stays_restorable() {
         };
         let number = |name: &str| u32::from_str_radix(&name[16..24], 16).unwrap();
         let end = last("*/archive/*-1/0*/*").lines().map(number).max().unwrap();
-        assert_eq!(last("*/archive/*/18-2/0*/*").lines().map(number).min(), Some(end + 2));
+        assert_eq!(last("*/archive/*-2/0*/*").lines().map(number).min(), Some(end + 2));
         assert_eq!(
             fs::read_dir(cluster.stage.plan.node_dir(&primary).join("archive-backlog")).unwrap().count(),
             0
@@ -265,21 +299,6 @@ fn soak_backup_from_before_an_upgrade_stays_restorable() {
         wait_until_rows(&cluster, "1 2 3").await;
         backup(&cluster, &["verify"]).await;
     });
-}
-
-/// A script that runs `tanist` with the pgBackRest of `bin`, since the distribution's may not know PostgreSQL 18.
-fn with_pgbackrest(bin: &Path) -> PathBuf {
-    let dir = options("pgbackrest").dir;
-    durable::make_dir(&dir, 0o755, RunAs::current()).unwrap();
-    symlink(bin.join("pgbackrest"), dir.join("pgbackrest")).unwrap();
-    let script = dir.join("tanist");
-    fs::write(
-        &script,
-        format!("#!/bin/sh\nPATH='{}':$PATH exec '{}' \"$@\"\n", dir.display(), binary().display()),
-    )
-    .unwrap();
-    fs::set_permissions(&script, Permissions::from_mode(0o755)).unwrap();
-    script
 }
 
 /// Turns backups on, and returns the label of a backup with the empty table.
@@ -322,8 +341,13 @@ async fn rewinds_the_others(cluster: &TestCluster, restore: Command) {
 }
 
 async fn assert_rewound(cluster: &TestCluster, node: &PlannedNode, revision: u64) {
-    let line = cluster.wait_until_rejoined(node, revision).await;
-    assert!(line.contains(REWIND), "{line}");
+    let is_rewound = || {
+        let history = stdout(&mut command(cluster, &["history", "--since", &revision.to_string()]));
+        assert!(!history.contains(FULL_COPY), "{history}");
+        history.lines().any(|line| line.contains(node.name.as_str()) && line.contains(REWIND))
+    };
+    cluster.whole().await;
+    wait_until(is_rewound, "the rewind").await;
 }
 
 async fn wait_until_rows(cluster: &TestCluster, rows: &str) {

@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::proposal::check;
-use super::restore_plan::{RestoreProposal, propose};
+use super::restore_plan::{RestoreProposal, lack_of_room, propose};
 use super::retention;
 use super::service::{BackupError, BackupResult, BackupService, primary_lineage, runtime, timed_out};
 use crate::base::random::random_number;
@@ -155,10 +155,7 @@ pub(crate) async fn answer(service: Arc<BackupService>, call: BackupCall) -> Cal
                     .unwrap_or_else(|_| Err(timed_out(limit)));
                 to_answer(planned.map_err(|why| why.to_string()))
             }
-            BackupCall::CheckRoom { bytes } => {
-                let checked = backup::require_room_beside(&service.local.site().dir.pgdata(), bytes);
-                to_answer(checked.err().map(|why| why.to_string()))
-            }
+            BackupCall::CheckRoom { bytes } => to_answer(lack_of_room(&service, bytes)),
             BackupCall::List => {
                 let listed =
                     timeout(limit, read_list(&service)).await.unwrap_or_else(|_| Err(timed_out(limit)));

@@ -13,7 +13,7 @@ use wal::control_file::ControlFile;
 use wal::page::LONG_HEADER;
 
 use super::server;
-use super::service::{BackupError, BackupService};
+use super::service::{BackupError, BackupResult, BackupService};
 
 /// Archives the WAL of a primary that has shut down for a restore in place, so that the restore can be undone.
 pub(crate) async fn archive_remaining(local: &LocalServer, state: &ClusterState) -> postgres::Result<()> {
@@ -24,14 +24,30 @@ pub(crate) async fn archive_remaining(local: &LocalServer, state: &ClusterState)
     // A server that archives completes its segment before the shutdown checkpoint.
     let control = ControlFile::read(&local.site().dir.pgdata())?;
     let has_switched = control.checkpoint.0 % u64::from(control.segment_bytes) == LONG_HEADER as u64;
-    if !has_switched || state.backups.backup.last_success.is_none() {
+    let Some(last) = state.backups.backup.last_success.as_ref().filter(|_| has_switched) else {
         return Err(failed("archiving was turned off, or the repository was changed".into()));
-    }
+    };
     if let Some(why) = &state.backups.broken_chain {
         return Err(failed(why.clone()));
     }
     let (pgbackrest, files) = (stop_uploads(local, state).await?, local.archiver.unarchived_segments()?);
+    check_tablespaces(local, &pgbackrest, &last.label).await.map_err(|why| failed(why.to_string()))?;
     pgbackrest.push_all(&files, &|_, pushed| pushed).await.map_err(|why| failed(why.to_string()))
+}
+
+/// Checks that the backup `label` has every tablespace, because an undo cannot replay `CREATE TABLESPACE`.
+pub(super) async fn check_tablespaces(
+    local: &LocalServer,
+    pgbackrest: &Pgbackrest,
+    label: &str,
+) -> BackupResult<()> {
+    let entries = fs::read_dir(local.site().dir.conf("pg_tblspc")).into_iter().flatten().flatten();
+    let live: Vec<u32> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    let known = if live.is_empty() { Vec::new() } else { pgbackrest.tablespaces(label).await? };
+    if live.iter().any(|oid| known.iter().all(|space| space.oid != *oid)) {
+        return Err(BackupError::NoUndo("a tablespace was created after the last backup".into()));
+    }
+    Ok(())
 }
 
 /// Copies the unarchived WAL of a primary that has shut down for an upgrade, because `pg_upgrade` may remove it.

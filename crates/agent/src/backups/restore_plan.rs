@@ -1,14 +1,16 @@
-//! Runs on the primary: plans a restore in place, and says what it would discard.
+//! Plans a restore in place, and says what it would discard.
 
 use api::backups::RestoreBody;
-use backup::{Pgbackrest, Scope};
+use backup::Scope;
 use cluster::epoch::{Epoch, RestorePlan};
 use cluster::{ClusterState, Timeline};
 use failover::backup::{PlanError, Target, Timestamp, UNDO_HOURS, abandoned_by, last_restore};
+use postgres::cutover::Workspace;
 use postgres::roles::LINKS;
 use postgres::sql::{ANSWER_LIMIT, SqlConnection};
 use serde::{Deserialize, Serialize};
 
+use super::epoch::check_tablespaces;
 use super::service::{BackupError, BackupResult, BackupService, primary_lineage};
 use crate::base::clock;
 
@@ -72,8 +74,9 @@ pub(super) async fn propose(service: &BackupService, body: &RestoreBody) -> Back
         return Err(BackupError::NoUndo(why));
     }
     let newest = coverage.complete().next_back().unwrap_or(&found.backup);
+    check_tablespaces(&service.local, &pgbackrest, &newest.label).await?;
     let mut notices = consequences(&state, &found.target, abandoned, marker.timeline);
-    notices.extend(affected_objects(service, &pgbackrest, &newest.label).await?);
+    notices.extend(affected_objects(service).await?);
     let plan = RestorePlan {
         target: if let Target::Name(name) = &found.target {
             format!("name:{name}")
@@ -85,6 +88,15 @@ pub(super) async fn propose(service: &BackupService, body: &RestoreBody) -> Back
         keeps_superuser_password: service.local.roles.superuser().await?.ours,
     };
     Ok(RestoreProposal { plan, bytes: found.backup.database_bytes, notices })
+}
+
+/// Why a database of `bytes` does not fit beside this member's data, if it does not.
+pub(super) fn lack_of_room(service: &BackupService, bytes: u64) -> Option<String> {
+    let site = service.local.site();
+    let why = backup::require_room_beside(&site.dir.pgdata(), bytes).err()?;
+    let has_old = Workspace::all(&site.dir, site.run_as).iter().any(Workspace::is_installed);
+    let hint = "; 'tanist restore --remove-old' deletes replaced files, which an undo does not need";
+    Some(format!("{why}{}", if has_old { hint } else { "" }))
 }
 
 fn consequences(
@@ -117,19 +129,9 @@ fn consequences(
     notices
 }
 
-/// Names the objects that need the operator's attention. Fails if an undo from the backup `newest` would.
-async fn affected_objects(
-    service: &BackupService,
-    pgbackrest: &Pgbackrest,
-    newest: &str,
-) -> BackupResult<Vec<String>> {
-    const TABLESPACES: &str = "SELECT oid FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '/%'";
-    let known = pgbackrest.tablespaces(newest).await?;
+/// Names the objects that need the operator's attention.
+async fn affected_objects(service: &BackupService) -> BackupResult<Vec<String>> {
     let sql = SqlConnection::connect(&service.local.site().dir, service.local.pg.config().port).await?;
-    let live = sql.column_within("list its tablespaces", TABLESPACES, ANSWER_LIMIT).await?;
-    if live.iter().any(|oid| known.iter().all(|space| space.oid.to_string() != *oid)) {
-        return Err(BackupError::NoUndo("a tablespace was created after the last backup".into()));
-    }
     let query = format!(
         "SELECT format(notice, string_agg(name, ', ' ORDER BY name)) FROM ( \
            SELECT 'These logical slots are dropped: %s. Their subscribers keep the discarded changes, and must be \

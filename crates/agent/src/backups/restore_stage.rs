@@ -7,6 +7,7 @@ use backup::{InPlace, Report, Scope};
 use cluster::epoch::{Cutover, RestorePlan, ShutdownPoint};
 use cluster::report::Progress;
 use failover::backup::Target;
+use os::durable;
 use postgres::blocking::off_loop;
 use postgres::cutover::Workspace;
 use tokio::sync::watch;
@@ -15,6 +16,7 @@ use tokio::time::timeout;
 
 use super::service::{BackupError, BackupResult, BackupService, runtime};
 
+const NOTICES: &str = "notices";
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Works on the backup thread. Dropping the future ends the work, and a repetition keeps a complete directory.
@@ -40,6 +42,13 @@ pub(crate) async fn stage(
     }
 }
 
+/// What the operator must know about the database that this member has restored for the cutover `id`.
+pub(crate) fn notices(service: &BackupService, id: u64) -> Option<String> {
+    let site = service.local.site();
+    let file = Workspace::new(&site.dir, site.run_as, id).scratch().join(NOTICES);
+    site.run_as.with_file_permissions(|| durable::text_if_exists(&file)).ok().filter(|text| !text.is_empty())
+}
+
 async fn build(
     service: &BackupService,
     cutover: &Cutover,
@@ -60,17 +69,10 @@ async fn build(
     let found =
         failover::backup::RestorePlan { target, ..catalog.plan(&plan.history, &known, Some(&plan.backup))? };
     let (mut tablespaces, own) = (pgbackrest.tablespaces(&plan.backup).await?, workspace.clone());
-    let spare = site.dir.dir().join("tablespaces");
     let creating = off_loop(move || {
         own.create()?;
         for space in &mut tablespaces {
-            // A tablespace that has been dropped since may have lost its directory.
-            let oid = space.oid.to_string();
-            let is_free = std::fs::read_dir(&space.destination).is_ok_and(|entries| {
-                entries.flatten().all(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"PG_"))
-            });
-            let fallback = if is_free { space.destination.clone() } else { spare.join(&oid) };
-            space.destination = own.tablespace(&oid, &fallback)?;
+            space.destination = own.tablespace(&space.oid.to_string(), &space.destination)?;
         }
         Ok(tablespaces)
     });
@@ -88,8 +90,8 @@ async fn build(
     };
     let reached = pgbackrest.restore_beside(&job, report).await?;
     tracing::info!(lsn = %reached.lsn, last_commit = ?reached.last_commit, "the restore has reached its target");
-    for notice in &reached.notices {
-        tracing::warn!("restored database: {notice}");
-    }
+    let notices = reached.notices.join(" ");
+    durable::replace(&workspace.scratch().join(NOTICES), notices.as_bytes(), site.run_as)
+        .map_err(backup::Error::from)?;
     Ok(off_loop(move || workspace.mark_complete()).await?)
 }

@@ -1,7 +1,5 @@
 //! The work of a restore in place before and after its pause.
 
-use std::collections::BTreeMap;
-
 use cluster::epoch::{Cutover, Epoch, RestorePlan, ShutdownPoint};
 use cluster::report::Progress;
 
@@ -29,7 +27,7 @@ pub(super) async fn prepare(
     let is_restored = |now: &Cutover| now.id == cutover.id && now.base.is_some();
     let waiting = states.wait_for(|state| state.cutover.as_deref().is_some_and(is_restored));
     let state = waiting.await.map(|state| state.clone()).map_err(|why| why.to_string())?;
-    let copied = staged::copy(&host.peers, &dispatcher.local, &state, &BTreeMap::new(), report).await;
+    let copied = staged::copy(&host.peers, &dispatcher.local, &state, report).await;
     copied.map(|()| None).map_err(|why| why.to_string())
 }
 
@@ -37,9 +35,12 @@ pub(super) async fn prepare(
 /// waited for: the older backups remain usable, and an undo may be urgent.
 pub(super) async fn finish(
     dispatcher: &Dispatcher,
-    _: &Epoch,
+    epoch: &Epoch,
     progress: &(dyn Fn(String) + Sync),
 ) -> Result<(), String> {
     progress("archiving the new timeline".into());
-    dispatcher.backups.archive_now().await.map(drop).map_err(|why| why.to_string())
+    let failure = dispatcher.backups.archive_now().await.err().map(|why| why.to_string());
+    let problems: Vec<String> =
+        restore_stage::notices(&dispatcher.backups, epoch.id).into_iter().chain(failure).collect();
+    if problems.is_empty() { Ok(()) } else { Err(problems.join(" ")) }
 }

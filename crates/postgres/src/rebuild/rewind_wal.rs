@@ -10,10 +10,10 @@ use cluster::report::Progress;
 use cluster::{Lineage, Lsn};
 use os::durable;
 use wal::WalPosition;
-use wal::control_file::ControlFile;
+use wal::control_file::{ControlFile, DbState};
 use wal::page::WalFormat;
 use wal::record::RecordReader;
-use wal::segment::SegmentReader;
+use wal::segment::{self, SegmentReader};
 
 use crate::archive::fetch::file_name;
 use crate::blocking::off_loop;
@@ -39,7 +39,17 @@ impl Rebuilder {
             self.shut_down_cleanly().await?.ok_or_else(|| unrewindable("the end of the WAL is unknown"))?;
         let fork =
             divergence(&own.lineage, &remote.lineage).ok_or_else(|| unrewindable("no common timeline"))?;
-        if fork < own.end {
+        let (control, has_diverged) = (ControlFile::read(&pgdata)?, fork < own.end);
+        let first = form.segment_of(fork.0);
+        if control.state == DbState::ShutDownInRecovery
+            && form.segment_of(control.min_recovery.max(control.checkpoint).0) < first
+        {
+            // A delayed standby has not replayed the abandoned WAL, which `pg_rewind` would leave in place.
+            let pg_wal = pgdata.join("pg_wal");
+            self.lifecycle.change_data_dir(move || remove_from(&pg_wal, &form, first)).await?;
+            return self.after_rebuild(&pgdata);
+        }
+        if has_diverged {
             self.fetch_diverged(&own, fork, &form, params.replica, &report).await.map_err(unrewindable)?;
         }
         let sysid = self.rewind_stopped(Some(own), params.address, fork, &report).await?;
@@ -52,6 +62,8 @@ impl Rebuilder {
             self.fetch_missing(&remote.lineage, numbers, &form, params.replica, &report)
                 .await
                 .map_err(unrewindable)?;
+        } else if has_diverged {
+            return Err(unrewindable("pg_rewind did not remove the abandoned WAL"));
         }
         Ok(sysid)
     }
@@ -103,6 +115,16 @@ impl Rebuilder {
         }
         Ok(())
     }
+}
+
+/// Removes the segments from number `first` on.
+fn remove_from(pg_wal: &Path, form: &WalFormat, first: u64) -> Result<()> {
+    for file in segment::list(pg_wal, form.segment_bytes)?.iter().rev().filter(|file| file.number >= first) {
+        let name = file.file_name(form.segment_bytes);
+        durable::remove(&pg_wal.join(&name))?;
+        durable::remove(&pg_wal.join(format!("archive_status/{name}.done")))?;
+    }
+    Ok(())
 }
 
 /// An error that counts toward a re-clone.
