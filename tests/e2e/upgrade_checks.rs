@@ -56,12 +56,13 @@ fn soak_upgrade_names_each_obstacle_with_its_host() {
             "CREATE EXTENSION adminpack",
             "SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')",
             "CREATE SUBSCRIPTION feed CONNECTION 'host=/nonexistent' PUBLICATION p WITH (connect = false, slot_name = NONE)",
-            "CREATE ROLE tanist_link_west LOGIN",
+            "CREATE ROLE tanist_link_west LOGIN; ALTER ROLE tanist_link_west SET session_preload_libraries = old_snapshot",
             "BEGIN; PREPARE TRANSACTION 'forgotten'",
         ];
         run_all(&cluster, &primary, &obstacles);
         run_all(&cluster, &standby, &["ALTER SYSTEM SET vacuum_defer_cleanup_age = 1"]);
-        let expected: [&[&str]; 7] = [
+        let expected: [&[&str]; 8] = [
+            &["TAN1122", first, "library old_snapshot"],
             &["TAN1122", first, "extension adminpack"],
             &["TAN1122", first, "$libdir/adminpack"],
             &["TAN1102", second, "vacuum_defer_cleanup_age"],
@@ -103,6 +104,7 @@ fn soak_upgrade_needs_consent_to_a_long_pause_an_absent_member_and_lost_slots() 
         let (primary, absent, term) = (cluster.leader().await, cluster.standby().await, cluster.term().await);
         let contents = [
             "CREATE EXTENSION pg_stat_statements; CREATE UNLOGGED TABLE cache AS SELECT 1 AS one",
+            "CREATE DATABASE \"a b=ä'\" ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0",
             "CREATE TABLE counted WITH (autovacuum_enabled = off) AS SELECT generate_series(1, 100) AS n",
             "SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')",
         ];

@@ -135,8 +135,9 @@ pub enum UpgradeCall {
     ShowCheck(u64),
     /// Starts the upgrade that has passed this check.
     Start(u64),
-    /// Returns the receiver's `postgres::upgrade_check::HostFindings`.
+    /// Returns the receiver's `postgres::upgrade_check::HostFindings`, or `null` if the call must be repeated.
     CheckHost {
+        check: u64,
         plan: UpgradePlan,
         needs: Box<Needs>,
     },

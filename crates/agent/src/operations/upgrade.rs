@@ -45,8 +45,8 @@ pub(super) async fn answer(dispatcher: &Dispatcher, call: UpgradeCall) -> CallRe
             let checks = find_check(id).map_err(text)?;
             to_answer(checks.start_upgrade().await.map_err(text)?)
         }
-        UpgradeCall::CheckHost { plan, needs } => {
-            to_answer(checks::check_this_host(dispatcher, &plan, &needs).await)
+        UpgradeCall::CheckHost { check, plan, needs } => {
+            to_answer(checks::poll_this_host(dispatcher, check, plan, *needs).await)
         }
         UpgradeCall::ExtensionUpdates => {
             let survey = upgrade_check::survey(pg).await.map_err(text)?;
@@ -66,10 +66,7 @@ pub(super) async fn prepare(
 ) -> Result<(), String> {
     let (pg, site) = (&dispatcher.local.pg, dispatcher.local.site());
     let new = site.programs.locate(plan.to, plan.pg_bin.as_deref()).await.map_err(text)?;
-    prepare_upgrade(pg, &Workspace::new(&site.dir, site.run_as, cutover.id), &new)
-        .await
-        .map(drop)
-        .map_err(text)
+    prepare_upgrade(pg, &Workspace::new(&site.dir, site.run_as, cutover.id), &new).await.map_err(text)
 }
 
 /// The primary's job in the step `Finish`. The epoch has already requested the backup.

@@ -294,6 +294,10 @@ impl<'a> Fold<'a> {
                 self.joining.insert(node, Join { method, ..join });
                 return None;
             }
+            // An epoch begins a rebuild without an event of its own.
+            (CATCHING_UP, None) if method.is_some() => {
+                self.joining.insert(node, Join { start: self.start(), is_first: false, method });
+            }
             (CAUGHT_UP, Some(join)) => {
                 self.returning.insert(node);
                 let (took, how) = (span(self.finish(join.start)), after_rebuild(join.method));

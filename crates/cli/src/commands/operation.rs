@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use api::endpoints;
 use api::operations::{OperationList, OperationStatus};
-use cluster::operation::{OperationKind, Outcome};
+use cluster::operation::{OperationKind, Outcome, Step};
 use itertools::Itertools as _;
 
 use crate::globals::Globals;
@@ -66,7 +66,7 @@ pub(super) async fn follow_cutover(
     globals: &Globals,
 ) -> Result<OperationStatus> {
     globals.print_text(&format!(
-        "Started. Interrupting this command does not stop it; 'tanist operation cancel {kind}' does."
+        "Started. Until it takes effect, stop it with 'tanist operation cancel {kind}', not with Ctrl-C."
     ));
     follow(kind, Some(id), globals).await
 }
@@ -117,6 +117,9 @@ async fn follow(kind: OperationKind, id: Option<u64>, globals: &Globals) -> Resu
         }
         // The detail is missing whenever a member is slow to report it.
         let same_step = shown.as_ref().filter(|shown| shown.step == operation.step);
+        if same_step.is_none() && operation.step == Some(Step::Finish.to_string()) {
+            globals.print_text(&format!("The {kind} has taken effect, and the cluster accepts writes."));
+        }
         operation.detail = operation.detail.take().or_else(|| same_step?.detail.clone());
         let line = format!("{kind}: {}", describe(&operation));
         match operation.outcome {

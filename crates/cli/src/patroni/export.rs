@@ -22,6 +22,11 @@ pub fn render(config: &HostConfig, member: &MemberStatus, settings: &Settings, e
     // The only wildcard address that Patroni accepts here is `0.0.0.0`.
     let api = host_config::split_addresses(&config.listen.api).next().map(|at| at.replace("[::]", "0.0.0.0"));
     let encrypted = server.is_some_and(|p| p.listen.iter().any(|host| !is_loopback(host)));
+    // After a major upgrade, the host file may still name the old programs.
+    let bin_dir = server.map(|p| {
+        let used = postgres::Programs::for_member(&config.data_dir, &p.bin_dir);
+        used.map_or_else(|_| p.bin_dir.clone(), |programs| programs.bin_dir().to_path_buf())
+    });
     let mut all = json!({
         "scope": config.cluster,
         "name": config.name,
@@ -32,7 +37,7 @@ pub fn render(config: &HostConfig, member: &MemberStatus, settings: &Settings, e
             "listen": server.map(|p| format!("{}:{}", p.listen.join(","), p.port)),
             "connect_address": addresses.postgres,
             "data_dir": config.data_dir.join("pgdata"),
-            "bin_dir": server.map(|p| &p.bin_dir),
+            "bin_dir": bin_dir,
             "authentication": { "superuser": { "username": "postgres" }, "replication": { "username": "replicator" } },
         },
     });

@@ -13,6 +13,8 @@ use futures_util::future::join_all;
 use os::sync::Mutex;
 use postgres::unlogged;
 use postgres::upgrade_check::{self, HostFindings, Needs, Survey};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::consequences;
 use crate::backups;
@@ -22,6 +24,9 @@ use crate::rpc::{CutoverCall, PeerCall, SLOW_CALL_LIMIT, UpgradeCall};
 
 /// How long after its end a check can start an upgrade.
 const VALIDITY: Duration = Duration::from_secs(3600);
+/// The checks of a host may take longer than a call can, so each call waits only for `HOST_POLL_LIMIT`.
+const HOST_LIMIT: Duration = Duration::from_secs(600);
+const HOST_POLL_LIMIT: Duration = Duration::from_secs(2);
 const UNLOGGED_SEARCH_LIMIT: Duration = Duration::from_secs(30);
 /// The part of the pause that the rehearsal lacks: the shutdown, the start and the promotion.
 const RESTART_TIME: Duration = Duration::from_secs(1);
@@ -120,14 +125,8 @@ impl Checks {
     }
 
     async fn check_hosts(&self, hosts: &[NodeId], survey: &Survey) {
-        let call = UpgradeCall::CheckHost { plan: self.upgrade.clone(), needs: Box::new(survey.needs()) };
-        let (state, call) = (self.dispatcher.store.state(), PeerCall::Cutover(CutoverCall::Upgrade(call)));
-        let asked: Vec<_> = hosts
-            .iter()
-            .map(|node| {
-                self.dispatcher.call_member_within::<HostFindings>(&state, node, &call, SLOW_CALL_LIMIT)
-            })
-            .collect();
+        let (state, needs) = (self.dispatcher.store.state(), survey.needs());
+        let asked: Vec<_> = hosts.iter().map(|node| self.check_host(node, &needs)).collect();
         let answers = join_all(asked).await;
         for (node, answer) in hosts.iter().zip(answers) {
             let found = answer.unwrap_or_else(HostFindings::failed);
@@ -137,6 +136,26 @@ impl Checks {
                     consequences::extension_updates(survey, &found.default_versions);
             }
         }
+    }
+
+    async fn check_host(&self, node: &NodeId, needs: &Needs) -> Result<HostFindings, String> {
+        let (check, plan, needs) = (self.report().id, self.upgrade.clone(), Box::new(needs.clone()));
+        let call = PeerCall::Cutover(CutoverCall::Upgrade(UpgradeCall::CheckHost { check, plan, needs }));
+        let (state, began) = (self.dispatcher.store.state(), Instant::now());
+        while began.elapsed() < HOST_LIMIT {
+            let answer = self.dispatcher.call_member_within::<Option<HostFindings>>(
+                &state,
+                node,
+                &call,
+                SLOW_CALL_LIMIT,
+            );
+            if let Some(found) = answer.await? {
+                return Ok(found);
+            }
+        }
+        Err(format!(
+            "the checks timed out after {HOST_LIMIT:?}. Repeat the command when the host is less busy"
+        ))
     }
 
     async fn warnings(&self, survey: &Survey) -> Result<Vec<String>, CodedError> {
@@ -195,11 +214,26 @@ impl Checks {
     }
 }
 
-pub(super) async fn check_this_host(
+/// Starts this host's part of `check` unless it is running, and waits briefly for its result.
+pub(super) async fn poll_this_host(
     dispatcher: &Dispatcher,
-    plan: &UpgradePlan,
-    needs: &Needs,
-) -> HostFindings {
+    check: u64,
+    plan: UpgradePlan,
+    needs: Needs,
+) -> Option<HostFindings> {
+    static RUNNING: tokio::sync::Mutex<Option<(u64, JoinSet<HostFindings>)>> =
+        tokio::sync::Mutex::const_new(None);
+    let mut running = RUNNING.lock().await;
+    running.take_if(|(id, _)| *id != check);
+    let (_, task) = running.get_or_insert_with(|| (check, JoinSet::new()));
+    if task.is_empty() {
+        let dispatcher = dispatcher.clone();
+        task.spawn(async move { check_this_host(&dispatcher, &plan, &needs).await });
+    }
+    Some(timeout(HOST_POLL_LIMIT, task.join_next()).await.ok()??.unwrap_or_else(HostFindings::failed))
+}
+
+async fn check_this_host(dispatcher: &Dispatcher, plan: &UpgradePlan, needs: &Needs) -> HostFindings {
     let (found, backups) = tokio::join!(
         upgrade_check::check_host(&dispatcher.local.pg, plan, needs),
         backups::epoch::check_upgrade(&dispatcher.backups, plan.to)

@@ -67,12 +67,16 @@ pub(super) fn warnings(survey: &Survey, plan: &UpgradePlan, snapshot: &Snapshot)
         .members
         .iter()
         .filter(|(_, member)| member.kind == Kind::Data && member.has_membership());
-    let behind = members
-        .filter(|(node, member)| member.tags.delay_s > 0 || snapshot.forecast_input().alive(node).is_none());
+    let behind = members.filter(|(node, member)| {
+        let server = snapshot.forecast_input().alive(node).and_then(|report| report.server.as_ref());
+        let streams = server.is_some_and(|server| server.streaming.is_some() && !server.replay_paused);
+        !(snapshot.state.is_led_by(node) || streams && member.is_data_voter() && member.tags.delay_s == 0)
+    });
     let reindexed =
         survey.databases.iter().filter(|database| !database.uses_libc).map(|database| &database.name);
     let all = [
-        list(behind.map(|(node, _)| node)).map(|names| format!("{names} will be re-cloned")),
+        list(behind.map(|(node, _)| node))
+            .map(|names| format!("{names} will be re-cloned, unless caught up when the primary stops")),
         list(
             survey
                 .logical_slots

@@ -25,7 +25,7 @@ const SERVER: &str = "SELECT
     (SELECT json_object_agg(name, default_version) FROM pg_available_extensions) AS default_versions";
 
 /// OIDs from 16384 on belong to objects that were created after `initdb`. `datlocprovider` is new in PostgreSQL 15.
-const CONTENTS: &str = "SELECT datname AS name, dattablespace::text AS tablespace, provider = 'c' AS uses_libc,
+const CONTENTS: &str = "SELECT dattablespace::text AS tablespace, provider = 'c' AS uses_libc,
     provider = 'i' OR EXISTS (SELECT FROM pg_collation WHERE collprovider = 'i' AND oid IN (
         SELECT unnest(indcollation) FROM pg_index
         UNION SELECT unnest(partcollation) FROM pg_partitioned_table)) AS uses_icu,
@@ -100,10 +100,11 @@ impl Survey {
 }
 
 pub async fn survey(pg: &Instance) -> Result<Survey> {
-    let client = Client::of_member(pg).await?.set("client_encoding=UTF8");
+    let client = Client::of_member(pg).await?;
     let mut survey: Survey = client.row(DATABASE, SERVER).await?;
     for database in &mut survey.databases {
-        *database = client.row(&database.name, CONTENTS).await?;
+        let contents: Database = client.row(&database.name, CONTENTS).await?;
+        *database = Database { name: database.name.clone(), ..contents };
     }
     let copied = COPIED.map(|name| pg.site.dir.conf(name));
     survey.copied_bytes = off_loop(move || Ok(copied.iter().map(|path| tree_bytes(path)).sum())).await?;

@@ -44,9 +44,11 @@ const INSTALLATION: &str = "SELECT
     ARRAY(SELECT DISTINCT CASE WHEN line ~* '^local' AND name !~ '/' THEN '$libdir/plugins/' ELSE '' END || name
         FROM (SELECT name || '=' || setting FROM pg_file_settings WHERE applied
             UNION SELECT unnest(setconfig) FROM pg_db_role_setting) AS settings(line),
-            unnest(string_to_array(substring(line FROM '(?i)^(?:session|local)_preload_libraries=(.*)'), ',')) AS item,
+            lower(split_part(line, '=', 1)) AS parameter,
+            unnest(string_to_array(substr(line, length(parameter) + 2), ',')) AS item,
             btrim(item, ' \"') AS name
-        WHERE name <> '') AS session_libraries";
+        WHERE parameter IN ('session_preload_libraries', 'local_preload_libraries', 'archive_library') AND name <> ''
+    ) AS libraries";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -70,7 +72,8 @@ struct Installation {
     icu: Option<String>,
     /// Unknown before PostgreSQL 13.
     libc: Option<String>,
-    session_libraries: Vec<String>,
+    /// The configured libraries that the trial start does not load.
+    libraries: Vec<String>,
 }
 
 /// Starts the new version with this host's configuration and an empty database, and examines it. The error is a
@@ -98,7 +101,7 @@ pub async fn check_host(pg: &Instance, plan: &UpgradePlan, needs: &Needs) -> Res
     for name in needs.extensions.iter().filter(|name| !new.default_versions.contains_key(*name)) {
         refusals.push(missing(format!("extension {name} is not available")));
     }
-    for library in needs.libraries.iter().chain(&old.session_libraries) {
+    for library in needs.libraries.iter().chain(&old.libraries) {
         if let Err(why) = client.execute(DATABASE, &format!("LOAD {}", literal(library))).await {
             refusals.push(missing(format!(
                 "could not load library {library}: {}",

@@ -14,6 +14,8 @@ use crate::sql::DATABASE;
 pub const KEEPS_STATISTICS_SINCE: u32 = 18;
 
 const ANALYZE_LIMIT: Duration = Duration::from_secs(24 * 3600);
+/// `vacuumdb` fails if a table is dropped while it runs.
+const ANALYZE_ATTEMPTS: u32 = 3;
 const UPDATE_LIMIT: Duration = Duration::from_secs(3600);
 
 /// Analyzes all databases. Tables without statistics get rough ones first.
@@ -24,21 +26,15 @@ pub async fn analyze(pg: &Instance) -> Result<()> {
     } else {
         &[&["--analyze-in-stages"]]
     };
-    let analyzing = async {
-        let client = Client::of_member(pg).await?.set("lock_timeout=10min");
-        for pass in passes {
-            client
-                .run(
-                    "vacuumdb",
-                    DATABASE,
-                    &[*pass, &["--all", "--quiet", "--jobs=2"]].concat(),
-                    ANALYZE_LIMIT,
-                )
-                .await?;
+    let (mut done, mut failures) = (0, 0);
+    while let Some(pass) = passes.get(done) {
+        match vacuumdb(pg, pass).await {
+            Ok(()) => done += 1,
+            Err(_) if failures + 1 < ANALYZE_ATTEMPTS => failures += 1,
+            Err(why) => return Err(failed("collect statistics", &why, "Run ANALYZE in each database")),
         }
-        Ok(())
-    };
-    analyzing.await.map_err(|why| failed("collect statistics", &why, "Run ANALYZE in each database"))
+    }
+    Ok(())
 }
 
 /// Updates an extension to its default version. It gives up instead of making clients queue behind its locks.
@@ -49,6 +45,12 @@ pub async fn update_extension(pg: &Instance, database: &str, name: &str) -> Resu
     let task = format!("update extension {name} in database {database}");
     let updated = client.psql(database, &["-c", &statement], UPDATE_LIMIT).await;
     updated.map(drop).map_err(|why| failed(&task, &why, "Correct the cause and repeat the command"))
+}
+
+async fn vacuumdb(pg: &Instance, options: &[&str]) -> Result<()> {
+    let client = Client::of_member(pg).await?.set("lock_timeout=10min");
+    let args = [options, &["--all", "--quiet", "--jobs=2"]].concat();
+    client.run("vacuumdb", DATABASE, &args, ANALYZE_LIMIT).await.map(drop)
 }
 
 fn failed(task: &str, why: &Error, remedy: &str) -> Error {
