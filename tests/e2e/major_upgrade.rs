@@ -63,6 +63,7 @@ impl Stock {
             assert_eq!(is_copy, cloned.is_some_and(|cloned| cloned.name == node.name), "{}", node.name);
             let mut amcheck = limited(programs.join("pg_amcheck"));
             amcheck.args([
+                "--database=postgres",
                 "--heapallindexed",
                 "--exclude-table=cache",
                 "-Upostgres",
