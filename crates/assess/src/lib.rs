@@ -266,12 +266,8 @@ pub fn why(state: &ClusterState) -> String {
         | R::Incident(_)
         | R::Backup(_) => None,
     };
-    state
-        .history
-        .iter()
-        .filter(|e| e.term == state.leadership.term)
-        .filter_map(|e| describe(&e.reason))
-        .join("; ")
+    let events = state.history.iter().filter(|e| e.term == state.leadership.term);
+    events.filter_map(|e| describe(&e.reason)).join("; ")
 }
 
 fn member(

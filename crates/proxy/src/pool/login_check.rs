@@ -14,9 +14,8 @@ use tokio::time::{timeout, timeout_at};
 use super::Pool;
 use super::access::{CatalogSnapshot, SessionFingerprint};
 use super::context::PoolContext;
-use super::open::login_request;
 use super::pooled::PooledServer;
-use crate::server::login::unreachable_at;
+use crate::server::login::{LoginRequest, unreachable_at};
 use crate::server::{ConnectError, QueryError, role};
 
 /// How long one of the pool's own queries may take before its connection is closed.
@@ -257,6 +256,11 @@ impl Pool {
 /// its message, because SQLSTATE 28000 has other causes too.
 fn is_disallowed(error: &ConnectError) -> bool {
     matches!(error.code.as_str(), "42501" | "55000") || error.message.ends_with(NO_LOGIN)
+}
+
+pub(super) fn login_request<'a>(ctx: &'a PoolContext, pool: &'a Pool) -> LoginRequest<'a> {
+    let (user, dbname, credential) = (&pool.key.user, &pool.dbname, &pool.share.credential);
+    LoginRequest { dialer: &ctx.dialer, user, dbname, credential }
 }
 
 pub(super) async fn query(server: &mut PooledServer, text: &str) -> io::Result<Option<Rows>> {

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::Pool;
 use super::context::PoolContext;
-use super::login_check::query;
+use super::login_check::{login_request, query};
 use super::outage::REPORT_AFTER;
 use super::pooled::{PoolSlot, PooledServer};
 use crate::config::target::Target;
@@ -64,11 +64,6 @@ pub async fn open_dedicated(
 pub async fn probe(ctx: &Rc<PoolContext>, pool: &Rc<Pool>, address: &Rc<str>) -> Result<(), ConnectError> {
     let slot = PoolSlot::uncounted(pool, address);
     open_with(ctx, &login_request(ctx, pool), address.clone(), slot, &[]).await.map(drop)
-}
-
-pub(super) fn login_request<'a>(ctx: &'a PoolContext, pool: &'a Pool) -> LoginRequest<'a> {
-    let (user, dbname, credential) = (&pool.key.user, &pool.dbname, &pool.share.credential);
-    LoginRequest { dialer: &ctx.dialer, user, dbname, credential }
 }
 
 /// Connects and logs in. The caller must check the role before a client uses the connection.

@@ -223,7 +223,7 @@ pub(super) async fn open_uncounted(
     let slot = PoolSlot::uncounted(pool, address);
     let begun = Instant::now();
     let mut server =
-        open::open_with(ctx, &open::login_request(ctx, pool), address.clone(), slot, &[]).await?;
+        open::open_with(ctx, &login_check::login_request(ctx, pool), address.clone(), slot, &[]).await?;
     pool.read_catalogs(ctx, generation, begun, &mut server).await?;
     let loaded = timeout(ctx.config.timeouts.server_connect, load_caches(&mut server)).await;
     loaded.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|why| unreachable_at(address, &why))?;
