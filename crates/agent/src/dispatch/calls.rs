@@ -107,8 +107,7 @@ impl Dispatcher {
             }
             PeerCall::Certificate => {
                 let replaces_secrets = self.secrets.secret_store.known().other.is_some();
-                let told = HostCertificate { replaces_secrets, ..certificates.host_certificate()? };
-                to_answer(told)
+                to_answer(HostCertificate { replaces_secrets, ..certificates.host_certificate()? })
             }
             PeerCall::Sign { by, hosts, request } => {
                 certificates.sign(from, by, hosts, request).map(Value::from)
@@ -139,8 +138,7 @@ impl Dispatcher {
             PeerCall::InStep { .. } => Err("calls cannot be nested".into()),
             PeerCall::Secrets(asked) => self.secrets.answer(from, asked).await,
             PeerCall::Standby(asked) => {
-                let answering = self.standby.clone().answer(from.clone(), asked.clone());
-                self.runtime.spawn(answering).await.map_err(|e| e.to_string())?
+                self.detached(self.standby.clone().answer(from.clone(), asked.clone())).await
             }
             PeerCall::LogicalSlots => {
                 // This reads and writes files, so it must not run on the heartbeat thread.
@@ -161,12 +159,16 @@ impl Dispatcher {
             }
             PeerCall::Backup(asked) => backups::calls::answer(self.backups.clone(), asked.clone()).await,
             PeerCall::Cutover(asked) => {
-                let answering = (self.answer_cutover)(self.clone(), asked.clone());
-                self.runtime.spawn(answering).await.map_err(|e| e.to_string())?
+                self.detached((self.answer_cutover)(self.clone(), asked.clone())).await
             }
             PeerCall::Settings(settings) => self.validate_settings(settings).await,
             PeerCall::Follow { founder } => force_new_store::agree(founder).map(|()| Value::from(true)),
         }
+    }
+
+    /// Answers outside the heartbeat thread, and completes the work even if the caller disconnects.
+    async fn detached(&self, answering: impl Future<Output = CallResult> + Send + 'static) -> CallResult {
+        self.runtime.spawn(answering).await.map_err(|e| e.to_string())?
     }
 
     /// Why this host's proxy would not start with `settings`. Only changed proxy settings are checked.
