@@ -54,8 +54,11 @@ impl Round {
     /// A single victim stays down until the operation has ended. If all die, they may resume it when they return.
     pub fn allows(self, outcome: Outcome) -> bool {
         let must_complete = self.point >= Point::Install || self.victim == Victim::Other;
+        // This source has done its part, so the partner's report races with the election.
+        let has_staged = self.kind == OperationKind::RestoreInPlace
+            && (self.point, self.victim) == (Point::Stage, Victim::Source);
         match outcome {
-            Outcome::Completed => must_complete || self.victim == Victim::All,
+            Outcome::Completed => must_complete || has_staged || self.victim == Victim::All,
             Outcome::RolledBack => !must_complete,
             Outcome::Canceled | Outcome::Failed => false,
         }
