@@ -3,7 +3,7 @@
 //! A standby's crash is not a separate step: flushed WAL survives, and a stopped standby behaves like one
 //! without an upstream (`Server::Idle`). It matters only under the mutation that loses promises.
 
-use crate::bounds::Mutation;
+use crate::bounds::{CutoverKind, Mutation};
 use crate::explorer::Explorer;
 use crate::log::Log;
 use crate::step::Step;
@@ -132,7 +132,9 @@ impl Explorer {
             Server::Following(other) => other != leader,
             Server::Promoting | Server::Primary => false,
         };
-        if !free || it.rebuilding || it.promise > term || !it.log.can_follow(to.log) {
+        let is_other_version =
+            self.bounds.cutover == Some(CutoverKind::Upgrade) && it.log.has_base() != to.log.has_base();
+        if !free || is_other_version || it.rebuilding || it.promise > term || !it.log.can_follow(to.log) {
             return;
         }
         let mut next = *world;

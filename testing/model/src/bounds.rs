@@ -31,6 +31,9 @@ pub struct Bounds {
     /// Number of times that a member promises the next term early, for a switchover.
     #[arg(long, default_value_t = 0)]
     pub switchovers: u8,
+    /// Allow one major upgrade or restore in place.
+    #[arg(long, value_enum)]
+    pub cutover: Option<CutoverKind>,
     /// Acknowledgments required by the initial rule and by the opening rule of each term.
     #[arg(long, default_value_t = 1)]
     pub acks: u8,
@@ -48,6 +51,12 @@ pub struct Bounds {
     pub liveness: bool,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum CutoverKind {
+    Upgrade,
+    Restore,
+}
+
 impl Bounds {
     /// Checks that the bounds are consistent and fit the packed state.
     pub fn check(&self) -> Result<(), &'static str> {
@@ -57,6 +66,9 @@ impl Bounds {
         }
         if !(1..=7).contains(&self.terms) {
             return Err("terms must be 1 to 7");
+        }
+        if self.cutover.is_some() && self.terms == 7 {
+            return Err("terms must be at most 6 with a cutover");
         }
         if self.acks == 0 || self.acks >= self.nodes {
             return Err("acks must be at least 1, and there must be as many standbys");
@@ -100,4 +112,8 @@ pub enum Mutation {
     VotesEarly,
     /// A term is reported open before its barrier is acknowledged.
     OpenedWithoutBarrier,
+    /// A standby is upgraded without proof that it has the primary's last record.
+    LinkUnchecked,
+    /// A member discards its staged directory before the store has rolled the cutover back.
+    ThawsEarly,
 }

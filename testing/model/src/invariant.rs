@@ -2,7 +2,7 @@
 
 use crate::bounds::NODES_MAX;
 use crate::explorer::Explorer;
-use crate::store::Summary;
+use crate::store::{MembershipState, Summary};
 use crate::world::{BallotReports, Node, NodeIndex, PackedSyncRule, Report, Server, World};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +20,8 @@ pub enum Invariant {
     TliUnique,
     /// The WAL of a streaming standby is a prefix of its primary's WAL.
     Lineage,
+    /// In an epoch, the elected member and all voters descend from its base, or have it staged.
+    Epoch,
     /// Another election can succeed once all members have reported.
     Electable,
 }
@@ -31,13 +33,14 @@ impl Explorer {
     /// The first invariant that `world` breaks.
     pub(crate) fn broken(&mut self, world: &World) -> Option<Invariant> {
         let summary = self.store.summary(world.state);
-        let invariants: [(Invariant, InvariantCheck); 6] = [
+        let invariants: [(Invariant, InvariantCheck); 7] = [
             (Invariant::AckDurable, ack_durable),
             (Invariant::OneAcker, one_acker),
             (Invariant::TermLeader, term_leader),
             (Invariant::Intersect, intersect),
             (Invariant::TliUnique, tli_unique),
             (Invariant::Lineage, lineage),
+            (Invariant::Epoch, epoch),
         ];
         if let Some((invariant, _)) = invariants.iter().find(|(_, holds)| !holds(world, summary)) {
             return Some(*invariant);
@@ -51,7 +54,8 @@ impl Explorer {
         let mut reports = BallotReports::default();
         for (i, node) in world.nodes.iter().enumerate().take(usize::from(self.bounds.nodes)) {
             let resigned = node.resigned.max(summary.last_elected(i as NodeIndex));
-            reports[i][0] = Report { promise: summary.term + 1, resigned, log: node.log };
+            reports[i][0] =
+                Report { promise: summary.term + 1, resigned, log: summary.next_log(world, i as NodeIndex) };
         }
         self.store.can_elect_again(world.state, reports)
     }
@@ -60,13 +64,27 @@ impl Explorer {
 /// Whether each running primary has all writes acknowledged up to its own term, and the elected member, even
 /// if it is down, has those of earlier terms.
 fn ack_durable(world: &World, summary: &Summary) -> bool {
+    // After a restore, `Invariant::Epoch` says which earlier writes remain.
+    let first = summary.epoch.filter(|_| summary.is_restored).map_or(0, usize::from);
     let holds = |node: &Node, before: u8| {
-        let acked = world.acked.iter().enumerate().take(usize::from(before));
+        let acked = world.acked.iter().enumerate().take(usize::from(before)).skip(first);
         acked.filter(|(_, lsn)| **lsn > 0).all(|(t, lsn)| usize::from(node.log.term_at(*lsn)) == t)
     };
     let elected = &world.nodes[summary.leader as usize];
     let leads = |node: &Node| node.leads().is_none_or(|term| holds(node, term + 1));
     (summary.revoking || holds(elected, summary.term)) && world.nodes.iter().all(leads)
+}
+
+fn epoch(world: &World, summary: &Summary) -> bool {
+    let counts = |i: &NodeIndex| {
+        let is_voter =
+            summary.standing[*i as usize] == MembershipState::Voter && world.nodes[*i as usize].log.len() > 0;
+        is_voter || (*i == summary.leader && !summary.revoking)
+    };
+    summary.epoch.is_none()
+        || (0..NODES_MAX as NodeIndex)
+            .filter(counts)
+            .all(|i| world.base.is_prefix_of(summary.next_log(world, i)))
 }
 
 fn one_acker(world: &World, _: &Summary) -> bool {

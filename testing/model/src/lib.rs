@@ -5,7 +5,7 @@
 //!
 //! [`search()`] takes an [`Explorer`], made from [`Bounds`] and an optional [`Mutation`], and reports the
 //! first [`Invariant`] that is violated. From the bottom up: `log`, `world` and `store` are the state;
-//! `explorer` holds what a search keeps; `agents`, `commands` and `postgres` generate the successors of a
+//! `explorer` holds what a search keeps; `agents`, `commands`, `cutover` and `postgres` generate the successors of a
 //! state; `invariant` checks each of them; `search` visits them breadth first.
 //!
 //! docs/internals/model-check.md explains and justifies the simplifications.
@@ -15,6 +15,7 @@
 mod agents;
 mod bounds;
 mod commands;
+mod cutover;
 mod explorer;
 mod fingerprint;
 mod invariant;
@@ -27,7 +28,7 @@ mod store;
 mod symmetry;
 mod world;
 
-pub use bounds::{Bounds, Mutation};
+pub use bounds::{Bounds, CutoverKind, Mutation};
 pub use explorer::Explorer;
 pub use invariant::Invariant;
 pub use search::{Limits, SearchResult, search};

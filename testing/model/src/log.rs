@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 /// The LSN at which term 1 branches from the timeline of `initdb`.
 pub const FIRST_SWITCH: u64 = 0;
 const WRITE: u64 = 8;
+/// Stands for the term of the record with which a staged directory ends.
+pub const BASE_TERM: u8 = 7;
 
 /// A node's flushed WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -25,6 +27,16 @@ impl Log {
     pub fn with(self, term: u8, write: bool) -> Log {
         let record = u64::from(term) | if write { WRITE } else { 0 };
         Log(self.0 | record << (4 * u32::from(self.len())))
+    }
+
+    /// The directory that a cutover stages from this WAL.
+    pub fn staged(self) -> Log {
+        self.with(BASE_TERM, false)
+    }
+
+    /// Whether this WAL descends from a staged directory.
+    pub fn has_base(self) -> bool {
+        (1..=self.len()).any(|lsn| self.term_at(lsn) == BASE_TERM)
     }
 
     fn record(self, lsn: u8) -> u64 {

@@ -28,8 +28,8 @@ impl Explorer {
                 if node.promise < summary.term && live.iter().all(|term| *term >= node.promise) {
                     node.promise = 0;
                 }
-                // Only re-clone requests read `attached`.
-                if self.bounds.rebuilds == 0 {
+                // Only re-clone requests and epochs read `attached`.
+                if self.bounds.rebuilds == 0 && self.bounds.cutover.is_none() {
                     node.attached = 0;
                 }
             }

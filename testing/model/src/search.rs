@@ -182,7 +182,8 @@ impl Explorer {
     pub(crate) fn explore(&mut self, world: &World) {
         self.found.clear();
         self.commands(world);
-        for i in 0..self.bounds.nodes {
+        self.cutover(world);
+        for i in (0..self.bounds.nodes).filter(|i| !world.nodes[*i as usize].frozen) {
             self.agent(world, i);
             self.serve(world, i);
         }

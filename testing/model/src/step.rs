@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::store::MembershipState;
+use crate::store::{CutoverRequest, MembershipState};
 use crate::world::{NODES, NodeIndex, PackedSyncRule};
 
 /// An atomic step. If it has two nodes, the first is the primary and the second is the standby.
@@ -57,6 +57,12 @@ pub enum Step {
     Reply(NodeIndex, NodeIndex, u8),
     /// The primary's agent terminates a walsender.
     Terminate(NodeIndex, NodeIndex),
+    /// The store accepts a command of the cutover.
+    Cutover(CutoverRequest),
+    /// A participant stops its server and stages the new directory.
+    Freeze(NodeIndex),
+    Install(NodeIndex),
+    Thaw(NodeIndex),
 }
 
 fn name(index: NodeIndex) -> &'static str {
@@ -82,6 +88,13 @@ impl fmt::Display for Step {
             Step::RuleBegin(n, rule) => write!(f, "store: {} may change to {rule}", name(n)),
             Step::RuleEnd(n) => write!(f, "store: the older rule of {} is dropped", name(n)),
             Step::Recruit(n) => write!(f, "{} promises the term, stops acknowledging and reports", name(n)),
+            Step::Cutover(CutoverRequest::Start { .. }) => write!(f, "store: a cutover is prepared"),
+            Step::Cutover(CutoverRequest::Stopped(_)) => write!(f, "store: the primary has shut down"),
+            Step::Cutover(CutoverRequest::Staged(n, _)) => write!(f, "store: {} has staged", name(n)),
+            Step::Cutover(CutoverRequest::RollBack) => write!(f, "store: the cutover is rolled back"),
+            Step::Freeze(n) => write!(f, "{} stops and stages the new directory", name(n)),
+            Step::Install(n) => write!(f, "{} installs the staged directory", name(n)),
+            Step::Thaw(n) => write!(f, "{} discards the staged directory", name(n)),
             Step::Cut(n) => write!(f, "{} stops acknowledging", name(n)),
             Step::Die(n) => write!(f, "{} dies", name(n)),
             Step::Resign(n) => write!(f, "{} kills its server and resigns", name(n)),

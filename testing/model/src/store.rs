@@ -6,13 +6,16 @@
 use std::collections::HashMap;
 
 use cluster::command::{Addresses, Ballot, Change, Command, Evidence, MemberState, Registration, Trigger};
-use cluster::state::Phase;
-use cluster::{ClusterState, Durability, Lsn, MemberId, NodeId, Position, Settings, Term, Timeline};
+use cluster::epoch::{CutoverChange, CutoverPlan, CutoverUpdate, Purpose, ShutdownPoint};
+use cluster::lineage::INITDB_TIMELINE;
+use cluster::operation::Step;
+use cluster::state::{LEVEL, Phase};
+use cluster::{ClusterState, Durability, Lineage, Lsn, MemberId, NodeId, Position, Settings, Term, Timeline};
 
-use crate::bounds::{Bounds, Mutation, NODES_MAX};
+use crate::bounds::{Bounds, CutoverKind, Mutation, NODES_MAX};
 use crate::fingerprint::MixBuildHasher;
-use crate::log::{FIRST_SWITCH, timeline_of};
-use crate::world::{BallotReports, NodeIndex, PackedSyncRule, Report, TERMS_MAX};
+use crate::log::{BASE_TERM, FIRST_SWITCH, Log, timeline_of};
+use crate::world::{BallotReports, NodeIndex, PackedSyncRule, Report, TERMS_MAX, World};
 
 const SYSID: u64 = 7;
 
@@ -22,7 +25,11 @@ pub enum StoreRequest {
     /// `BeginTerm` for the next term.
     Begin,
     /// `Elect` for the current term.
-    Elect { leader: NodeIndex, rule: PackedSyncRule, reports: BallotReports },
+    Elect {
+        leader: NodeIndex,
+        rule: PackedSyncRule,
+        reports: BallotReports,
+    },
     /// `Opened` for the current term.
     Opened {
         by: NodeIndex,
@@ -33,7 +40,10 @@ pub enum StoreRequest {
         switch: u8,
     },
     /// `RuleBegin` for the current term, starting from its newest synchronous replication rule.
-    RuleBegin { by: NodeIndex, rule: PackedSyncRule },
+    RuleBegin {
+        by: NodeIndex,
+        rule: PackedSyncRule,
+    },
     /// `SetMemberState`.
     MemberState {
         of: NodeIndex,
@@ -42,13 +52,31 @@ pub enum StoreRequest {
         attached: u8,
     },
     /// `Switchover`, then `BeginAndElect`.
-    BeginAndElect { leader: NodeIndex, rule: PackedSyncRule, reports: BallotReports },
+    BeginAndElect {
+        leader: NodeIndex,
+        rule: PackedSyncRule,
+        reports: BallotReports,
+    },
     /// `RuleEnd` for the current term, dropping its oldest synchronous replication rule.
     RuleEnd {
         by: NodeIndex,
         /// The number of the rule to keep.
         keep: u8,
     },
+    Cutover(CutoverRequest),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum CutoverRequest {
+    /// `Start` with this bit set of partners, then `Prepared` for every participant.
+    Start {
+        partners: u8,
+    },
+    /// The primary has shut down with this WAL.
+    Stopped(Log),
+    /// A participant has staged this base.
+    Staged(NodeIndex, Log),
+    RollBack,
 }
 
 /// The variants of `MemberState` that the model uses.
@@ -87,9 +115,26 @@ pub struct Summary {
     pub standing: [MembershipState; NODES_MAX],
     /// No two elections have the same timeline.
     pub timelines_differ: bool,
+    pub cutover_step: Option<Step>,
+    /// The participants of the running cutover, as a bit set.
+    pub participants: u8,
+    /// The first term of the epoch, once it has begun.
+    pub epoch: Option<u8>,
+    /// The epoch began with a restore.
+    pub is_restored: bool,
 }
 
 impl Summary {
+    /// The WAL with which node `i` next starts its server. An upgrade links the node's own files.
+    pub fn next_log(&self, world: &World, i: NodeIndex) -> Log {
+        let node = &world.nodes[i as usize];
+        match (node.frozen && self.epoch.is_some(), self.is_restored) {
+            (false, _) => node.log,
+            (true, false) => node.log.staged(),
+            (true, true) => world.base,
+        }
+    }
+
     /// The newest term that `node` was elected in; 0 if none.
     pub fn last_elected(&self, node: NodeIndex) -> u8 {
         (0..TERMS_MAX as u8).rev().find(|t| self.elected[*t as usize] == Some(node)).unwrap_or(0)
@@ -106,6 +151,7 @@ pub struct Store {
     nodes: u8,
     lsn_only: bool,
     relaxed: bool,
+    cutover: Option<CutoverKind>,
     states: Vec<ClusterState>,
     summaries: Vec<Summary>,
     numbers: HashMap<Vec<u8>, u32>,
@@ -121,6 +167,7 @@ impl Store {
             nodes: bounds.nodes,
             lsn_only: mutation == Some(Mutation::LsnOnly),
             relaxed: bounds.relaxed,
+            cutover: bounds.cutover,
             states: Vec::new(),
             summaries: Vec::new(),
             numbers: HashMap::new(),
@@ -154,10 +201,11 @@ impl Store {
             | StoreRequest::Opened { .. }
             | StoreRequest::MemberState { .. }
             | StoreRequest::RuleBegin { .. }
+            | StoreRequest::Cutover(_)
             | StoreRequest::RuleEnd { .. } => Some(current.clone()),
         };
         let answer = planned.and_then(|s| s.apply(&self.command(&s, ask)?).ok());
-        let answer = answer.map(|next| self.number(next));
+        let answer = answer.map(|next| self.number(prepared(next)));
         self.answers.insert((state, ask), answer);
         answer
     }
@@ -232,7 +280,7 @@ impl Store {
                     by,
                     Change::Opened {
                         term,
-                        sysid: SYSID,
+                        sysid: s.sysid,
                         timeline,
                         switch_lsn,
                         next_xid: 0,
@@ -245,12 +293,62 @@ impl Store {
                 let from_rule_number = s.newest_rule()?.rule_number;
                 (by, Change::RuleBegin { term, from_rule_number, rule: unpack_sync_rule(rule), agreed_by })
             }
+            StoreRequest::Cutover(request) => {
+                (index_of(s.leadership.leader.as_ref()?), Change::Cutover(self.cutover_change(s, request)?))
+            }
             StoreRequest::RuleEnd { by, keep } => {
                 let drop = s.current_term_rules().next()?.rule_number;
                 (by, Change::RuleEnd { term, keep: keep.into(), drop, lsn: Lsn::ZERO })
             }
         };
         Some(Command { at_ms: 0, by: node(by), change })
+    }
+
+    fn cutover_change(&self, s: &ClusterState, request: CutoverRequest) -> Option<CutoverChange> {
+        let (term, is_upgrade) = (s.leadership.term, self.cutover? == CutoverKind::Upgrade);
+        let point = |log: Log| ShutdownPoint {
+            sysid: SYSID + u64::from(is_upgrade && log.has_base()),
+            lineage: self.lineage(s, log),
+            end: log.position().lsn,
+        };
+        let update = match request {
+            CutoverRequest::Start { partners } => {
+                let purpose = if is_upgrade {
+                    Purpose::Upgrade(Default::default())
+                } else {
+                    Purpose::Restore(Default::default())
+                };
+                let partners = (0..self.nodes).filter(|i| partners >> i & 1 == 1).map(member).collect();
+                let plan = CutoverPlan {
+                    purpose,
+                    source: s.leadership.leader.clone()?,
+                    partners,
+                    pause_limit_ms: 0,
+                };
+                return Some(CutoverChange::Start { term, plan: Box::new(plan) });
+            }
+            CutoverRequest::Stopped(log) => CutoverUpdate::Stopped { term, at: point(log) },
+            CutoverRequest::Staged(i, base) => {
+                CutoverUpdate::Staged { member: member(i), base: Some(point(base)) }
+            }
+            CutoverRequest::RollBack => CutoverUpdate::RollBack { why: String::new() },
+        };
+        Some(CutoverChange::Update { id: s.cutover_operation()?.id, update })
+    }
+
+    fn lineage(&self, s: &ClusterState, log: Log) -> Lineage {
+        let is_upgraded = self.cutover == Some(CutoverKind::Upgrade) && log.has_base();
+        let reserved = s.cutover.as_ref().map(|c| c.timeline).or(s.epoch().map(|e| e.base.lineage.timeline));
+        let base = if is_upgraded { Some(INITDB_TIMELINE) } else { reserved };
+        let mut lineage = log.lineage(|term| {
+            base.filter(|_| term == BASE_TERM).unwrap_or_else(|| timeline_of(&s.elections, term))
+        });
+        if is_upgraded {
+            // The history starts again on timeline 1.
+            let old = lineage.ancestors.iter().skip(1).take_while(|b| b.timeline != INITDB_TIMELINE).count();
+            lineage.ancestors.drain(..=old);
+        }
+        lineage
     }
 
     fn ballot(
@@ -277,14 +375,17 @@ impl Store {
     }
 
     fn evidence(&self, s: &ClusterState, of: NodeIndex, report: &Report) -> Evidence {
-        let honest = report.log.position();
+        let mut honest = report.log.position();
+        if self.cutover.is_some() && report.log.last_term() == BASE_TERM {
+            honest.term = Term(0);
+        }
         let position = if self.lsn_only { Position::new(Term(1), honest.lsn) } else { honest };
         Evidence {
             member: member(of),
             promise: Term(report.promise.into()),
             resigned: Term(report.resigned.into()),
             position: Some(position).filter(|_| report.log.len() > 0),
-            lineage: report.log.lineage(|term| timeline_of(&s.elections, term)),
+            lineage: self.lineage(s, report.log),
             time_fenced: false,
         }
     }
@@ -331,6 +432,7 @@ impl Store {
         changes
             .push((0, Change::RuleBegin { term, from_rule_number: 1, rule, agreed_by: Default::default() }));
         changes.push((0, Change::RuleEnd { term, keep: 2, drop: 1, lsn: Lsn(1) }));
+        changes.extend(self.cutover.map(|_| (0, Change::Raise { level: LEVEL })));
         let mut state = ClusterState::default();
         for (by, change) in changes {
             let made = state.apply(&Command { at_ms: 0, by: node(by), change });
@@ -352,6 +454,15 @@ impl Store {
         for r in &mut out.rules {
             (r.leader, r.rule) = (member(index(&r.leader)), rule(&r.rule));
         }
+        if let Some(cutover) = &mut out.cutover {
+            cutover.ready = cutover.ready.iter().map(|m| member(index(m))).collect();
+        }
+        for plan in
+            out.cutover.iter_mut().map(|c| &mut c.plan).chain(out.epochs.iter_mut().map(|e| &mut e.plan))
+        {
+            plan.source = member(index(&plan.source));
+            plan.partners = plan.partners.iter().map(|m| member(index(m))).collect();
+        }
         for e in &mut out.elections {
             (e.leader, e.rule) = (member(index(&e.leader)), rule(&e.rule));
         }
@@ -365,6 +476,10 @@ fn clear(state: &mut ClusterState) {
     state.revision = 0;
     state.leadership.since_ms = 0;
     state.leadership.coordinator = None;
+    state.operations.retain(|_, operation| operation.outcome.is_none());
+    for operation in state.operations.values_mut() {
+        (operation.started_by, operation.step_revision) = (node(0), 0);
+    }
     for m in state.members.values_mut() {
         (m.raft_id, m.nonce) = (1, 0);
     }
@@ -392,6 +507,14 @@ fn summary(s: &ClusterState) -> Summary {
         elected,
         standing: std::array::from_fn(|i| standing(s, i as NodeIndex)),
         timelines_differ: timelines.len() == s.elections.len(),
+        cutover_step: s.cutover_step(),
+        participants: s
+            .cutover
+            .iter()
+            .flat_map(|c| c.plan.participants())
+            .fold(0, |bits, m| bits | 1 << index_of(m)),
+        epoch: s.epoch().map(|epoch| epoch.term.0 as u8),
+        is_restored: s.epoch().is_some_and(|epoch| !epoch.plan.purpose.is_upgrade()),
     }
 }
 
@@ -417,6 +540,19 @@ fn member_state(standing: MembershipState) -> MemberState {
         MembershipState::Catchup => MemberState::Catchup,
         MembershipState::Voter => MemberState::Voter,
     }
+}
+
+/// Completes the step `Prepare` of a cutover, which changes no server.
+fn prepared(s: ClusterState) -> ClusterState {
+    let Some(cutover) = s.cutover.clone().filter(|_| s.cutover_step() == Some(Step::Prepare)) else {
+        return s;
+    };
+    cutover.plan.participants().fold(s, |s, member| {
+        let update = CutoverUpdate::Prepared { member: member.clone(), base: None };
+        let change = Change::Cutover(CutoverChange::Update { id: cutover.id, update });
+        s.apply(&Command { at_ms: 0, by: member.node.clone(), change })
+            .expect("each participant prepares once")
+    })
 }
 
 /// Requests a switchover, which `BeginAndElect` requires.

@@ -102,6 +102,8 @@ pub struct Node {
     pub attached: u8,
     /// A re-clone is in progress, and the old data is gone.
     pub rebuilding: bool,
+    /// The server is stopped, and the directory of a cutover is staged.
+    pub frozen: bool,
     /// The pending re-clone request, encoded as 1 + the node's `attached` term when it was made; 0 if there
     /// is none.
     pub asked: u8,
@@ -153,6 +155,8 @@ pub struct World {
     /// For each term, the LSN of the newest acknowledged write. Earlier writes are acknowledged too.
     pub acked: [u8; TERMS_MAX],
     pub sent: InFlightCommands,
+    /// The directory that the source of the cutover stages; empty until the cutover starts.
+    pub base: Log,
     /// Writes so far.
     pub writes: u8,
     /// Changes of the synchronous standbys so far.

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use model::{Bounds, Explorer, Invariant, Limits, Mutation, SearchResult, search};
+use model::{Bounds, CutoverKind, Explorer, Invariant, Limits, Mutation, SearchResult, search};
 
 /// Far above what these tests need. The limits only stop a search in a broken model.
 const LIMITS: Limits = Limits { worlds: 3_000_000, time: Duration::from_secs(1_800) };
@@ -19,6 +19,7 @@ const LEAST: Bounds = Bounds {
     crashes: 0,
     rebuilds: 0,
     switchovers: 0,
+    cutover: None,
     acks: 1,
     relaxed: false,
     any_opening: false,
@@ -68,6 +69,28 @@ fn dropping_and_adding_the_only_standby_preserves_invariants() {
 fn switchovers_and_crashes_preserve_invariants() {
     let found = holds(Bounds { crashes: 1, switchovers: 2, liveness: true, ..LEAST });
     assert_eq!((found.worlds, found.states), (14_304, 22));
+}
+
+#[test]
+fn cutover_and_failover_preserve_invariants() {
+    for (kind, nodes, terms, counts) in [
+        (CutoverKind::Upgrade, 3, 3, (235_929, 801)),
+        (CutoverKind::Restore, 3, 2, (10_129, 104)),
+        (CutoverKind::Restore, 2, 3, (17_063, 348)),
+    ] {
+        let found = holds(Bounds { nodes, terms, cutover: Some(kind), liveness: true, ..LEAST });
+        assert_eq!((found.worlds, found.states), counts, "{kind:?}");
+    }
+}
+
+#[test]
+fn linking_a_lagging_standby_or_thawing_early_leaves_a_voter_outside_the_epoch() {
+    breaks(
+        Mutation::LinkUnchecked,
+        Invariant::Epoch,
+        Bounds { cutover: Some(CutoverKind::Upgrade), ..LEAST },
+    );
+    breaks(Mutation::ThawsEarly, Invariant::Epoch, Bounds { cutover: Some(CutoverKind::Restore), ..LEAST });
 }
 
 #[test]

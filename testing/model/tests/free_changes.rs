@@ -17,6 +17,7 @@ fn arbitrary_sync_rule_changes_lose_a_write() {
         crashes: 0,
         rebuilds: 0,
         switchovers: 0,
+        cutover: None,
         acks: 2,
         relaxed: false,
         any_opening: false,

@@ -12,9 +12,10 @@ use sim::{RunCounters, ScenarioFailure, World, generate, generate_with_proxies, 
 const USAGE: &str = concat!(
     "usage: sim --seeds A..B [--mutation NAME] [--stop-at-first] [--threads N] [--marks]\n",
     "           [--front]                        add proxies and applications\n",
+    "           [--cutovers]                     add major upgrades and restores in place\n",
     "           [--scenarios DIR]                also run the scenario files in DIR\n",
     "           [--reached FILE]                 fail unless every coverage mark in FILE is reached\n",
-    "       sim --replay SEED [--front] [--mutation NAME]\n",
+    "       sim --replay SEED [--front] [--cutovers] [--mutation NAME]\n",
     "                                            print the trace of one seed, and shrink it if it fails\n",
     "       sim --scenario FILE [--mutation NAME]   print the trace of one scenario file\n",
     "       sim --list-mutations",
@@ -31,11 +32,13 @@ struct Options {
     scenarios: Option<String>,
     reached: Option<String>,
     front: bool,
+    cutovers: bool,
 }
 
 impl Options {
     fn random_scenario(&self, seed: u64) -> String {
-        if self.front { generate_with_proxies(seed) } else { generate(seed) }
+        let scenario = if self.front { generate_with_proxies(seed) } else { generate(seed) };
+        if self.cutovers { sim::cutover::with_cutovers(&scenario, seed) } else { scenario }
     }
 }
 
@@ -70,6 +73,7 @@ fn wanted(words: &[String]) -> Result<Options, String> {
         scenarios: None,
         reached: None,
         front: false,
+        cutovers: false,
     };
     let mut words = words.iter();
     while let Some(word) = words.next() {
@@ -91,6 +95,7 @@ fn wanted(words: &[String]) -> Result<Options, String> {
             "--stop-at-first" => w.first = true,
             "--marks" => w.marks = true,
             "--front" => w.front = true,
+            "--cutovers" => w.cutovers = true,
             "--scenarios" => w.scenarios = Some(value()?.clone()),
             "--reached" => w.reached = Some(value()?.clone()),
             other => return Err(format!("'{other}' is not known")),
@@ -134,6 +139,7 @@ struct RunSummary {
     changes: Vec<u64>,
     operations: Vec<u64>,
     events: u64,
+    epochs: u64,
     /// The sum of the runs' digests, which a refactoring must not change.
     digest: u64,
     simulated_us: u64,
@@ -147,13 +153,14 @@ struct RunSummary {
 
 impl RunSummary {
     fn add(&mut self, seed: u64, world: &World, outcome: &Result<(), ScenarioFailure>) {
-        let RunCounters { faults, terms, changes, operations, events, lost_in_async } = world.counts;
+        let RunCounters { faults, terms, epochs, changes, operations, events, lost_in_async } = world.counts;
         self.seeds += 1;
         self.faults.push(faults);
         self.terms.push(terms);
         self.changes.push(changes);
         self.operations.push(operations);
         self.events += events;
+        self.epochs += epochs;
         self.digest = self.digest.wrapping_add(world.trace.digest());
         self.lost_in_async += lost_in_async;
         self.simulated_us += world.now;
@@ -228,8 +235,9 @@ fn work(w: &Options, next: &AtomicU64, tally: &Mutex<RunSummary>) {
             let mutation = w.mutation.map(|m| format!(" --mutation {}", m.name())).unwrap_or_default();
             let first = failure.text.lines().nth(1).unwrap_or("").trim();
             let front = if w.front { " --front" } else { "" };
+            let cutovers = if w.cutovers { " --cutovers" } else { "" };
             println!(
-                "seed {seed}: {first}\n  cargo run --release -p sim -- --replay {seed}{front}{mutation}"
+                "seed {seed}: {first}\n  cargo run --release -p sim -- --replay {seed}{front}{cutovers}{mutation}"
             );
             if w.first {
                 next.store(w.seeds.end, Ordering::Relaxed);
@@ -247,7 +255,7 @@ fn summary(t: &mut RunSummary, seconds: f64, w: &Options) {
     println!(
         "{{\"seeds\": {}, \"first_seed\": {}, \"mutation\": {}, \"simulated_hours\": {:.2}, \"median_faults\": {}, \
          \"median_terms\": {}, \"median_rule_changes\": {}, \"median_operations\": {}, \"events\": {}, \
-         \"lost_in_async\": {}, \"violations\": {}, \"liveness_failures\": {}, \"failed_seeds\": {:?}, \
+         \"epochs\": {}, \"lost_in_async\": {}, \"violations\": {}, \"liveness_failures\": {}, \"failed_seeds\": {:?}, \
          \"digest\": \"{:016x}\", \"seeds_per_minute\": {:.0}, \"seconds\": {:.1}}}",
         t.seeds,
         w.seeds.start,
@@ -258,6 +266,7 @@ fn summary(t: &mut RunSummary, seconds: f64, w: &Options) {
         median(&mut t.changes),
         median(&mut t.operations),
         t.events,
+        t.epochs,
         t.lost_in_async,
         t.violations,
         t.liveness,

@@ -357,6 +357,7 @@ impl World {
         self.deliver_to_agent(at, generation, seen);
         let checked = self.hosts[at].check_stamp();
         self.deliver_to_agent(at, generation, checked);
+        self.work_on_cutover(at);
     }
 
     fn is_changing(&self, at: HostIndex) -> bool {
@@ -405,6 +406,7 @@ impl World {
             report.limits_too_low = s.has_any(&[Obstacle::Limits]);
             report.recovery_failed = s.recovery_failed;
         }
+        report.frozen = s.staging.frozen;
         report.missing_extensions.clone_from(&s.missing_extensions);
         // The generation number serves as the process ID.
         report.postmaster_pid = if s.runs() { s.generation } else { 0 };

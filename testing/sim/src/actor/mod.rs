@@ -5,6 +5,7 @@
 pub mod action;
 pub mod agent;
 pub mod client;
+mod cutover;
 pub mod front;
 pub mod guard;
 pub mod operator;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::command::{Change, Kind, Kind as NodeKind, MemberState, Registration, Tags};
+use cluster::operation::OperationChange;
 use cluster::plan::Task;
 use cluster::report::Report;
 use cluster::{Durability, NodeId, Settings};
@@ -23,7 +24,7 @@ type PrecheckResult = Result<Change, (&'static str, String)>;
 ///
 /// Fails if the line is invalid or there is no such agent. A rejection is stored in `World::refused`.
 pub fn ask(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
-    let plain = ["losing", "", "durability", "detection", "acks", "restart", "zones"];
+    let plain = ["losing", "", "durability", "detection", "acks", "restart", "zones", "restore-in-place"];
     let names = !plain.contains(&line.word(1)) && !plain.contains(&line.word(0));
     let named = names.then(|| line.node(1)).transpose()?;
     let must = || named.clone().ok_or("name a node".to_string());
@@ -58,6 +59,7 @@ pub fn ask(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
         "maintenance" => maintenance(world, at, must()?, line.word(2) != "off"),
         "restart" => restart(world, at, line),
         "reload" => Ok(Change::Reload),
+        "upgrade" | "restore-in-place" | "cancel-cutover" => Ok(cutover(world, at, line)?),
         "zones" => {
             let across_zones = line.word(1) == "on";
             Ok(Change::SetSettings {
@@ -122,6 +124,15 @@ fn switchover(world: &mut World, at: HostIndex, to: Option<NodeId>) -> PrecheckR
     let found = forecast::switchover(snapshot, &by, to.as_ref()).map_err(|e| (e.code(), e.to_string()))?;
     world.said = format!("to {found}");
     Ok(Change::Switchover { to, at_ms: None, grace_ms: None })
+}
+
+fn cutover(world: &mut World, at: HostIndex, line: &ScenarioLine) -> Result<Change, String> {
+    let (state, reports) = (world.seen_by(at).clone(), reports(world, at));
+    if line.word(0) == "cancel-cutover" {
+        let kind = world.truth.cutover_operation().ok_or("no cutover is running")?.kind;
+        return Ok(Change::Operation(kind, OperationChange::Cancel));
+    }
+    world.plan_cutover(ClusterSnapshot { state: &state, reports: &reports }, line)
 }
 
 /// Maintenance of the primary is scheduled as an immediate task, because it needs a switchover first.

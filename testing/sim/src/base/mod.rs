@@ -6,5 +6,6 @@ pub mod mutation;
 pub mod network;
 pub mod rng;
 pub mod server;
+pub mod staging;
 pub mod syntax;
 pub mod wal;

@@ -50,6 +50,8 @@ env! {
     GuardUnarmed "guard-unarmed" "A server is promoted before its guard has a deadline.",
     GuardSleeps "guard-sleeps" "The guard never kills a server whose deadline has passed.",
     LatenessIgnored "lateness-ignored" "An agent counts its own delay as silence of the primary.",
+    LinkUnchecked "link-unchecked" "A standby is upgraded without proof that it has replayed the last checkpoint.",
+    StagedAgain "staged-again" "A repeated task discards a completely staged directory.",
     HoldForgotten "hold-forgotten" "A proxy starts new transactions during a switchover.",
     OldServerKept "old-server-kept" "A proxy keeps clients on the old primary after learning of the new one.",
     TermOutlived "term-outlived" "A proxy continues a transaction after learning that its term has ended.",

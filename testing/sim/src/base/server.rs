@@ -13,6 +13,7 @@ use cluster::{Lineage, MemberId, SyncRule, Term, Timeline};
 
 use super::clock::Micros;
 use super::network::HostIndex;
+use super::staging::Staging;
 use super::wal::Wal;
 
 /// `synchronous_standby_names`.
@@ -133,6 +134,7 @@ pub struct Server {
     pub missing_extensions: Vec<String>,
     /// The server last exited because recovery failed.
     pub recovery_failed: bool,
+    pub staging: Staging,
 }
 
 /// A condition that prevents a server from working as a standby.
@@ -262,6 +264,6 @@ pub struct Backlog {
     pub replayed_at: Micros,
     /// The additional duration of the next checkpoint.
     pub checkpoint: Micros,
-    /// The additional duration of the next rewind or clone.
+    /// The additional duration of the next rewind, clone or `pg_upgrade`.
     pub copy: Micros,
 }

@@ -3,6 +3,7 @@
 //! Each seed omits some kinds of faults entirely (swarm testing, Groce and others 2012). After the faults
 //! end, the cluster must recover and accept writes.
 
+pub mod cutover;
 pub mod front;
 
 use std::fmt::Write as _;

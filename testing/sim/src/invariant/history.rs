@@ -20,7 +20,7 @@ impl World {
                 let birth = (last.map(|b| b.timeline), last.map_or(Lsn::ZERO, |b| b.end), *term, *at);
                 self.observed.timeline_origins.insert(lineage.timeline, birth);
             }
-            ObservedEvent::CommandApplied { command, .. } => match &command.change {
+            ObservedEvent::CommandApplied { old, command } => match &command.change {
                 Change::Opened { term, .. } => {
                     let now = self.now;
                     self.observed.opened.push((*term, now));
@@ -28,6 +28,12 @@ impl World {
                     self.forget_lost(*term);
                 }
                 Change::RuleEnd { .. } => self.mark_writes_async_if_needed(),
+                Change::Cutover(_) => {
+                    self.observed.cutover_commands.push(command.clone());
+                    if old.epochs.len() < self.truth.epochs.len() {
+                        self.remember_epoch();
+                    }
+                }
                 Change::Pause => self.observed.paused_at = Some(self.now),
                 Change::BeginTerm { term, trigger: Trigger::Operator { accept_loss, .. } } => {
                     self.observed.dead.extend(accept_loss.iter().map(|n| (n.clone(), *term)));
@@ -36,6 +42,16 @@ impl World {
                 _ => {}
             },
             _ => {}
+        }
+    }
+
+    /// Records the base of a new epoch, and allows the loss of the writes after a restore's target.
+    fn remember_epoch(&mut self) {
+        let Some(epoch) = self.truth.epoch() else { return };
+        self.observed.epoch_base = super::i16_epoch::base_of(self, epoch).cloned();
+        let Some(target) = self.repository.target_of(&epoch.plan.purpose) else { return };
+        for (number, write) in (0..).zip(&mut self.writes).filter(|(_, write)| write.on.is_some()) {
+            write.forfeited = !target.holds(number);
         }
     }
 

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeSet;
 
+use route::routes::{CommitResolution, LocalStatus, commit_resolution, routes};
+
 use crate::base::wal::{Record, Wal};
 use crate::state::client::WriteOutcome;
 use crate::state::history::ObservedEvent;
@@ -36,6 +38,15 @@ pub(super) fn check(world: &World, event: &ObservedEvent) -> Option<String> {
 
 /// Whether the write would be resolved as committed, or `None` if the outcome is unknown (08007).
 fn verdict(world: &World, wal: &Wal, ran_in: cluster::Term, xid: u64, by_xid: &[bool]) -> Option<bool> {
+    if let Some(epoch) = world.truth.epoch().filter(|epoch| ran_in < epoch.term) {
+        // The timeline history does not reach across an epoch, so check the answer that a proxy would give.
+        let told = routes(&world.truth, &Default::default(), &epoch.plan.source.node, LocalStatus::default());
+        return match commit_resolution(&told.openings, ran_in.0, xid) {
+            CommitResolution::NotCommitted => Some(false),
+            CommitResolution::AskXactStatus => wal.status(xid),
+            CommitResolution::Unknown => None,
+        };
+    }
     let lineage = &wal.lineage;
     let own = world.truth.elections.iter().find(|e| e.term == ran_in)?;
     if !lineage.contains(own.tli) {

@@ -19,6 +19,7 @@ mod i12_no_resurrection;
 mod i13_resolve;
 mod i14_progress;
 mod i15_slot_safe;
+mod i16_epoch;
 mod lease;
 
 use crate::state::history::{ObservedEvent, Violation};
@@ -27,7 +28,7 @@ use crate::world::World;
 type InvariantCheck = fn(&World, &ObservedEvent) -> Option<String>;
 
 /// Every invariant, by the name that docs/internals/protocol.md gives it.
-const INVARIANTS: [(&str, InvariantCheck); 23] = [
+const INVARIANTS: [(&str, InvariantCheck); 24] = [
     ("I1 AckDurable", i01_ack_durable::check),
     ("I2 OneAcker", i02_one_acker::check),
     ("I3 TermLeader", i03_term_leader::check),
@@ -43,6 +44,7 @@ const INVARIANTS: [(&str, InvariantCheck); 23] = [
     ("I13 Resolve", i13_resolve::check),
     ("I14 Progress", i14_progress::check),
     ("I15 SlotSafe", i15_slot_safe::check),
+    ("I16 Epoch", i16_epoch::check),
     ("F1 Done", front::done),
     ("F2 Refused", front::refused),
     ("F3 Unknown", front::unknown),

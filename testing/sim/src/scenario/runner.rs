@@ -157,7 +157,9 @@ impl Interpreter {
             "end" => self.end(),
             "switchover" | "failover" | "pause" | "resume" | "raise-level" | "reinit" | "remove" | "add"
             | "durability" | "acks" | "cancel" | "maintenance" | "restart" | "reload" | "tag" | "zones"
-            | "detection" => operator::ask(&mut self.world, line),
+            | "detection" | "upgrade" | "restore-in-place" | "cancel-cutover" => {
+                operator::ask(&mut self.world, line)
+            }
             _ => fault::act(&mut self.world, line),
         }
     }
@@ -368,6 +370,28 @@ fn is_replicating(w: &World) -> bool {
     })
 }
 
+/// Whether no cutover is running, and every member that stores WAL is a voter with the primary's database.
+fn is_whole(w: &World) -> bool {
+    let Some((_, at)) = w.open_leader().filter(|_| w.truth.cutover_operation().is_none()) else {
+        return false;
+    };
+    let primary = &w.hosts[at].server;
+    is_replicating(w)
+        && w.hosts.iter().filter(|h| h.kind.keeps_wal()).all(|h| {
+            match w.truth.members.get(&h.name).map(|m| &m.state) {
+                None | Some(MemberState::Removed) => true,
+                Some(MemberState::Voter) => {
+                    h.server.sysid == primary.sysid && h.server.wal.is_prefix_of(&primary.wal)
+                }
+                Some(_) => false,
+            }
+        })
+}
+
+fn primary_holds(w: &World, name: &str) -> Option<bool> {
+    Some(w.hosts[w.open_leader()?.1].server.wal.holds(*w.named.get(name)?))
+}
+
 fn rule_size(w: &World) -> Option<usize> {
     let stable = w.truth.rules.len() == 1 && w.truth.leadership.phase == Phase::Open;
     w.truth.newest_rule().filter(|_| stable).map(|r| r.rule.standbys().len())
@@ -388,10 +412,8 @@ fn condition(line: &ScenarioLine) -> Result<ExpectationCheck, String> {
     Ok(match line.word(1) {
         "term" | "leader" => leads(line)?,
         "no" => Box::new(|w| w.open_leader().is_none()),
-        "durable" => Box::new(move |w| {
-            let write = w.named.get(&word);
-            w.open_leader().zip(write).is_some_and(|((_, at), write)| w.hosts[at].server.wal.holds(*write))
-        }),
+        "durable" => Box::new(move |w| primary_holds(w, &word) == Some(true)),
+        "discarded" => Box::new(move |w| primary_holds(w, &word) == Some(false)),
         "acked" => Box::new(move |w| outcome(w, &word) == Some(WriteOutcome::Acked)),
         "unacked" => Box::new(move |w| outcome(w, &word).is_some_and(|f| f != WriteOutcome::Acked)),
         "serving" => Box::new(|w| w.is_serving() && reports_writable(w)),
@@ -408,6 +430,8 @@ fn condition(line: &ScenarioLine) -> Result<ExpectationCheck, String> {
             })
         }
         "replicating" => Box::new(is_replicating),
+        "whole" => Box::new(is_whole),
+        "epochs" => Box::new(move |w| word.parse() == Ok(w.truth.epochs.len())),
         "replay-paused" => {
             Box::new(move |w| w.hosts.iter().any(|h| h.name.as_str() == word && h.server.replay_paused))
         }

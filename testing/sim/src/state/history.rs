@@ -8,6 +8,7 @@ use cluster::{ClusterState, Command, Lsn, MemberId, NodeId, Term, Timeline};
 
 use crate::base::clock::Micros;
 use crate::base::network::HostIndex;
+use crate::base::staging::StagedDirectory;
 use crate::base::wal::Record;
 
 /// An event that the invariants check.
@@ -89,6 +90,10 @@ pub struct Observations {
     pub unguarded: BTreeMap<HostIndex, Micros>,
     /// How many terms had begun when all faults were over.
     pub terms_at_heal: Option<u64>,
+    /// The accepted commands of all major upgrades and restores in place.
+    pub cutover_commands: Vec<Command>,
+    /// The directory with which the current epoch began.
+    pub epoch_base: Option<StagedDirectory>,
 }
 
 impl Observations {

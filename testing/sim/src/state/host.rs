@@ -234,7 +234,7 @@ impl Host {
     #[must_use]
     pub fn position(&self, term: Term) -> RecruitReply {
         let wal = &self.server.wal;
-        let state = &self.agent.controller.view(Time::default(), 0).state.elections;
+        let state = self.agent.controller.view(Time::default(), 0).state.own_elections();
         let owner = crate::base::mutation::position_owner(wal);
         let position =
             cluster::lineage::term_of(owner, state).map(|term| cluster::Position::new(term, wal.end()));

@@ -7,6 +7,7 @@ pub mod front;
 pub mod history;
 pub mod host;
 pub mod raft;
+pub mod repository;
 pub mod store;
 pub mod stream;
 pub mod trace;

@@ -23,6 +23,7 @@ use crate::state::event::SimEvent;
 use crate::state::front::ProxyTier;
 use crate::state::history::{Observations, Violation};
 use crate::state::host::Host;
+use crate::state::repository::Repository;
 use crate::state::store::Store;
 use crate::state::stream::ReplicationStream;
 use crate::state::trace::Trace;
@@ -59,6 +60,7 @@ impl Ord for QueuedEvent {
 pub struct RunCounters {
     pub faults: u64,
     pub terms: u64,
+    pub epochs: u64,
     pub changes: u64,
     pub operations: u64,
     pub events: u64,
@@ -80,6 +82,7 @@ pub struct World {
     /// The committed cluster state. Agents may have older copies.
     pub(crate) truth: Arc<ClusterState>,
     pub(crate) store: Store,
+    pub(crate) repository: Repository,
     pub(crate) streams: BTreeMap<u64, ReplicationStream>,
     pub(crate) next_stream: u64,
     pub(crate) next_record: u32,
@@ -125,6 +128,7 @@ impl World {
             network: Network::new(LinkConditions::calm()),
             truth: Arc::new(ClusterState::default()),
             store: Store::default(),
+            repository: Repository::default(),
             streams: BTreeMap::new(),
             next_stream: 0,
             next_record: 0,

@@ -3,6 +3,7 @@
 //! An action runs in steps, and any other event, including a crash, can occur between two of them. An
 //! interrupted action keeps the effects of its completed steps.
 
+mod cutover;
 mod joining;
 mod opening;
 
@@ -50,6 +51,14 @@ enum StepResult {
     Done(Result<ActionOutcome, ActionError>),
 }
 
+/// The name of an action in traces, injection points and coverage marks.
+fn name_of(action: &Action) -> &'static str {
+    match action {
+        Action::Cutover { task, .. } => cutover::name_of(task),
+        _ => failover::retry::kind_of(action),
+    }
+}
+
 fn done() -> StepResult {
     StepResult::Done(Ok(ActionOutcome::Done))
 }
@@ -78,7 +87,7 @@ impl World {
             return;
         }
         let Some(mut running) = host.agent.running.clone().filter(|d| d.number == number) else { return };
-        let kind = failover::retry::kind_of(&running.action);
+        let kind = name_of(&running.action);
         self.reach(InjectionPoint { what: kind, step: running.step }, at);
         let host = &self.hosts[at];
         // The injected fault may have stopped this agent.
@@ -110,11 +119,11 @@ impl World {
         outcome: Result<ActionOutcome, ActionError>,
     ) {
         self.note(Some(at), || match &outcome {
-            Ok(o) => format!("done {} {o:?}", failover::retry::kind_of(&action)),
-            Err(e) => format!("failed {} {}", failover::retry::kind_of(&action), e.why),
+            Ok(o) => format!("done {} {o:?}", name_of(&action)),
+            Err(e) => format!("failed {} {}", name_of(&action), e.why),
         });
         let ok = if outcome.is_ok() { "done" } else { "failed" };
-        self.mark(&format!("action: {} {ok}", failover::retry::kind_of(&action)));
+        self.mark(&format!("action: {} {ok}", name_of(&action)));
         self.hosts[at].agent.running = None;
         if let Ok(ActionOutcome::Recruited(answer)) = &outcome {
             self.check_invariants(&ObservedEvent::Recruited { at, answer: answer.clone() });
@@ -177,6 +186,7 @@ impl World {
             Action::Rewind { leader, .. } => self.rebuild(at, running.step, &leader, RebuildMethod::Rewind),
             Action::Clone { leader, .. } => self.rebuild(at, running.step, &leader, RebuildMethod::Clone),
             Action::Track { .. } => unreachable!("no simulated cluster follows another"),
+            Action::Cutover { id, task } => self.cutover_task(at, running.step, waited, id, &task),
             Action::Stop => {
                 self.kill_server(at);
                 done()

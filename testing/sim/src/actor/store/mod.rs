@@ -9,6 +9,7 @@ mod raft;
 use std::sync::Arc;
 
 use cluster::command::{Change, Command};
+use cluster::epoch::{CutoverChange, CutoverUpdate};
 use cluster::{ClusterState, CommandRefusal, NodeId};
 use failover::ControllerEvent;
 
@@ -144,6 +145,10 @@ impl World {
         });
         let old = std::mem::replace(&mut self.truth, Arc::new(next));
         self.after_commit(&old, command);
+        if old.epochs.len() < self.truth.epochs.len() {
+            self.counts.epochs += 1;
+            self.reach(InjectionPoint { what: "epoch", step: 0 }, at.unwrap_or(0));
+        }
         self.reach(InjectionPoint { what: kind, step: 0 }, at.unwrap_or(0));
         Ok(())
     }
@@ -242,5 +247,13 @@ pub fn kind_of(change: &Change) -> &'static str {
         Change::Record(_) => "record",
         Change::Operation(..) => "operation",
         Change::Backup(_) => "backup",
+        Change::Cutover(CutoverChange::Start { .. }) => "cutover-start",
+        Change::Cutover(CutoverChange::Update { update, .. }) => match update {
+            CutoverUpdate::Prepared { .. } => "prepared",
+            CutoverUpdate::Stopped { .. } => "stopped",
+            CutoverUpdate::Staged { .. } => "staged",
+            CutoverUpdate::RollBack { .. } => "rolled-back",
+            CutoverUpdate::Finished { .. } => "finished",
+        },
     }
 }

@@ -1,0 +1,73 @@
+//! Interrupts a major upgrade and a restore in place at each of their steps, and at random.
+
+use sim::cutover::{RESTORE_POINTS, SHARED_POINTS, UPGRADE_POINTS, with_cutovers};
+
+const THREE: &str = "n1 n2 n3 durability quorum";
+
+/// Injects `fault` at each step of both operations. `meanwhile` must hold before the fault ends.
+fn interrupt_each_step(cluster: &str, fault: &str, meanwhile: &str) {
+    for (command, own_points) in
+        [("upgrade", &UPGRADE_POINTS[..]), ("restore-in-place to a", &RESTORE_POINTS)]
+    {
+        let has_standby = cluster.contains("n2");
+        let points = SHARED_POINTS.iter().chain(own_points);
+        for point in points.filter(|point| has_standby || !point.starts_with("receive")) {
+            let scenario = format!(
+                "cluster {cluster}\nlead n1\nraise-level\nwrite a\nload 2 300ms\nwait 3s\n\
+                 when {point} any {fault}\n{command}\nexpect reached \"point: {point}\" within 20s\n\
+                 wait 5s\n{meanwhile}\ncalm\nexpect whole within 60s\nexpect serving within 10s\nexpect durable a\nend\n"
+            );
+            if let Err(why) = sim::check(&scenario) {
+                panic!("{scenario}\n{why}");
+            }
+        }
+    }
+}
+
+#[test]
+fn cluster_serves_without_any_one_member_that_dies_in_any_step() {
+    for cluster in [
+        THREE,
+        "n1 n2 n3 durability async",
+        "n1 n2 witness n3 wal durability quorum",
+        "n1 n2 witness n3 durability quorum-relaxed",
+        "n1 n2 witness n3 durability async",
+    ] {
+        for member in ["n1", "n2", "n3"] {
+            interrupt_each_step(cluster, &format!("kill {member}"), "expect serving within 30s");
+        }
+    }
+}
+
+#[test]
+fn cluster_is_whole_after_a_power_loss_in_any_step() {
+    for cluster in [THREE, "n1 n2 n3 acks 2", "n1 n2 witness w wal acks 2", "n1 n2 n3\nstore raft", "n1"] {
+        interrupt_each_step(cluster, "kill all", "");
+    }
+}
+
+#[test]
+fn cluster_is_whole_after_a_crash_a_lost_disk_or_a_command_in_any_step() {
+    for fault in
+        ["crash it agent", "wipe n2", "wipe n3", "maybe cancel-cutover", "maybe failover", "maybe pause"]
+    {
+        interrupt_each_step(THREE, fault, "");
+    }
+}
+
+#[test]
+fn random_scenarios_with_cutovers_pass() {
+    let mut epochs = 0;
+    for seed in 1..21 {
+        let (plain, option) = if seed % 10 == 0 {
+            (sim::generate_with_proxies(seed), " --front")
+        } else {
+            (sim::generate(seed), "")
+        };
+        match sim::check(&with_cutovers(&plain, seed)) {
+            Ok(world) => epochs += world.counts.epochs,
+            Err(why) => panic!("--replay {seed} --cutovers{option}: {why}"),
+        }
+    }
+    assert!(epochs >= 10, "only {epochs} cutovers took effect");
+}
