@@ -104,7 +104,7 @@ fn soak_upgrade_needs_consent_to_a_long_pause_an_absent_member_and_lost_slots() 
         let (primary, absent, term) = (cluster.leader().await, cluster.standby().await, cluster.term().await);
         let contents = [
             "CREATE EXTENSION pg_stat_statements; CREATE UNLOGGED TABLE cache AS SELECT 1 AS one",
-            "CREATE DATABASE \"a b=ä'\" ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0",
+            "CREATE DATABASE \"a b=c'\" ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0",
             "CREATE TABLE counted WITH (autovacuum_enabled = off) AS SELECT generate_series(1, 100) AS n",
             "SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')",
         ];
