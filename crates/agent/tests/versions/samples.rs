@@ -10,6 +10,10 @@ use cluster::command::{
     Addresses, Ballot, Change, Evidence, Invitation, Kind, Member, MemberState, Registration, Tags, Trigger,
 };
 use cluster::election_state::{PendingPromotion, RebuildMethod};
+use cluster::epoch::{
+    Cutover, CutoverChange, CutoverPlan, CutoverUpdate, Epoch, Purpose, RestorePlan, ShutdownPoint,
+    UpgradePlan,
+};
 use cluster::incident::{Incident, IncidentSubject};
 use cluster::operation::{OperationChange, OperationKind, Outcome, Step, Update};
 use cluster::plan::{ScheduledTask, Task};
@@ -59,6 +63,7 @@ pub fn all() -> Vec<(&'static str, Value)> {
         sample("verifier", &VerifierLookup::Scram("SCRAM-SHA-256$4096:c2FsdA==$a:b".into())),
     ];
     all.extend(operations());
+    all.extend(cutovers());
     all.extend(
         changes().into_iter().map(|change| sample("command", &Command { at_ms: 9, by: node("n1"), change })),
     );
@@ -503,4 +508,51 @@ fn operations() -> Vec<(&'static str, Value)> {
     });
     let state = commands.iter().fold(state, |state, command| state.apply(command).unwrap());
     commands.iter().map(|command| sample("command", command)).chain([sample("state", &state)]).collect()
+}
+
+/// A cluster that has been upgraded, and is being restored in place.
+fn cutovers() -> Vec<(&'static str, Value)> {
+    let (id, term, member) = (7, Term(2), MemberId::new(node("n1"), 1));
+    let at = ShutdownPoint { sysid: 42, lineage: Lineage::initdb(), end: Lsn(4096) };
+    let plan = |purpose| CutoverPlan {
+        purpose,
+        source: member.clone(),
+        partners: [MemberId::new(node("n2"), 1)].into(),
+        pause_limit_ms: 45_000,
+    };
+    let upgrade =
+        plan(Purpose::Upgrade(UpgradePlan { from: 15, to: 18, pg_bin: Some("/opt/18/bin".into()) }));
+    let restore = plan(Purpose::Restore(RestorePlan {
+        target: "latest".into(),
+        history: Lineage::initdb(),
+        backup: "F".into(),
+        keeps_superuser_password: true,
+    }));
+    let updates = [
+        CutoverUpdate::Prepared { member: member.clone(), base: None },
+        CutoverUpdate::Stopped { term, at: at.clone() },
+        CutoverUpdate::Staged { member: member.clone(), base: Some(at.clone()) },
+        CutoverUpdate::RollBack { why: "why".into() },
+        CutoverUpdate::Finished { problem: Some("why".into()) },
+    ];
+    let start = CutoverChange::Start { term, plan: Box::new(upgrade.clone()) };
+    let changes = updates.into_iter().map(|update| CutoverChange::Update { id, update }).chain([start]);
+    let reason = Reason::EpochBegan(Box::new(upgrade.purpose.clone()));
+    let (base, previous) = (Some(at.clone()), Some(at.clone()));
+    let state = ClusterState {
+        cutover: Some(Box::new(Cutover {
+            id,
+            plan: restore,
+            timeline: Timeline(6),
+            ready: [member].into(),
+            base,
+            previous,
+        })),
+        epochs: vec![Epoch { id: 3, term, at_ms: 9, plan: upgrade, base: at.clone(), previous: at }],
+        history: [HistoryEvent { at_ms: 9, revision: 6, term, by: node("n1"), reason }].into(),
+        ..ClusterState::default()
+    };
+    let commands =
+        changes.map(|change| Command { at_ms: 9, by: node("n1"), change: Change::Cutover(change) });
+    commands.map(|command| sample("command", &command)).chain([sample("state", &state)]).collect()
 }
