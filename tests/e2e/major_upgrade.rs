@@ -345,7 +345,7 @@ fn soak_upgrade_from_11_to_15_is_followed_by_a_restorable_backup() {
     run_test(async {
         let (new, cluster) = (release("15"), begin("major-11", |o| o.pg_bin = Some(release("11"))).await);
         source::enable(&cluster, &Repository::directory(&cluster.stage.plan, "repository"), &MANUAL).await;
-        let (before, stock) = (source::backup(&cluster, &[]).await, Stock::read(&cluster).await);
+        let (before, stock) = (source::backup(&cluster, &["now"]).await, Stock::read(&cluster).await);
         stdout(&mut upgrade(&cluster, &new));
         tanist(&cluster, &["upgrade", "--update-extensions", "--yes"]);
         stock.check(&cluster, &new, None).await;
