@@ -40,6 +40,7 @@ def member_down(release: Release) -> None:
         wait_until("shop-1 waits for its volume", lambda: (pod := release.pods().get("shop-1")) and not is_ready(pod))
         # No node has room for this pod, so a member that the upgrade stopped would stay down.
         release.check_refused({"members": {"resources": {"requests": {"memory": "64Ti"}}}}, "cannot tolerate")
+        assert "proposed" not in release.kubectl("get", "services"), "the check left its Service behind"
         # The refusal suggests OnDelete, with which the administrator chooses the pods to replace.
         with release.keeping_pods():
             release.upgrade({"members": {"updateStrategy": "OnDelete", "podAnnotations": {"repair": "1"}}}, NO_WAIT)

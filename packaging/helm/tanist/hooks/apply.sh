@@ -2,6 +2,7 @@
 # Applies the declared cluster settings. /applied holds those of the last run that succeeded.
 
 readonly REJOIN_SECONDS=90
+readonly UNDO_SECONDS=90
 readonly ATTEMPTS_MAX=6
 
 # Earlier charts ignored backup.repository after the first start, so the value may be outdated.
@@ -37,7 +38,10 @@ apply_settings() {
   return 1
 }
 
-settings_revision() { tanist settings show --json | grep -oP '"since": *\K\d+'; }
+settings_revision() { tanist settings show --json | grep -oP '"since": *\K\d+' | sed -n 1p; }
+
+# Safe to repeat, because it names the revision.
+restore_settings() { [[ $(settings_revision) == "$1" ]] || tanist settings undo "$1" --yes; }
 
 if [[ $HAS_SETTINGS == false && ! -s /applied/settings.toml ]]; then
   echo "No settings are declared."
@@ -45,7 +49,8 @@ if [[ $HAS_SETTINGS == false && ! -s /applied/settings.toml ]]; then
 fi
 # A setting may need a new mount or image, and its restart must not overlap with the replacement of a pod.
 echo "Waiting for the members."
-[[ $UPDATE_STRATEGY == OnDelete ]] || within "$TIMEOUT_SECONDS" is_rolled_out || refuse "not all members were updated."
+[[ $UPDATE_STRATEGY == OnDelete ]] || within "$TIMEOUT_SECONDS" is_rolled_out "$UPDATED_SERVICE" ||
+  refuse "not all members were updated."
 within "$TIMEOUT_SECONDS" log_in || refuse "the cluster is not running." "See the log of $CLUSTER-0."
 within "$REJOIN_SECONDS" tolerates_failure || echo "The cluster cannot tolerate a failure, so a restart may be refused."
 check_repository
@@ -53,7 +58,7 @@ wanted_settings >/dev/shm/settings.toml
 before=$(settings_revision)
 if ! apply_settings; then
   # If only the restart failed, the change is stored. It would outlive a rollback, because /applied will not list it.
-  after=$(settings_revision)
-  [[ $after == "$before" ]] || tanist settings undo --yes
+  within "$UNDO_SECONDS" restore_settings "$before" ||
+    refuse "could not restore the previous settings." "Run 'tanist settings undo $before'."
   exit 1
 fi

@@ -79,6 +79,11 @@ can_replace_members() {
   ((${#down[@]} == 0 && last >= 2))
 }
 
+# The second Service was created just now, so the DNS may not have it yet.
+stops_no_member() { is_rolled_out "$UPDATED_SERVICE" || is_rolled_out "$PROPOSED_SERVICE"; }
+
+is_tolerable() { can_replace_members || stops_no_member; }
+
 check_name
 check_image
 # The status needs a token only if api.read_token_file is set.
@@ -91,10 +96,10 @@ check_fixed_values
 check_password
 within "$SETTLE_SECONDS" has_no_surplus ||
   refuse "members.replicas=$REPLICAS would stop members that still count toward the quorum. Remove them first:" "${removals[@]}"
-if [[ $UPDATE_STRATEGY == RollingUpdate ]] && ! is_rolled_out; then
+if [[ $UPDATE_STRATEGY == RollingUpdate ]] && ! stops_no_member; then
   [[ $status != *'"paused":true'* ]] ||
     refuse "this upgrade replaces the primary, but automatic failover is paused." "Run 'tanist resume' first."
-  within "$SETTLE_SECONDS" can_replace_members ||
+  within "$SETTLE_SECONDS" is_tolerable ||
     refuse "this upgrade stops each member in turn, which the cluster cannot tolerate. Not ready: ${down[*]:-$CLUSTER-2}." \
       "Repair the cluster first. If these values are the repair, also in a rollback, pass them to 'helm upgrade'" \
       "with members.updateStrategy=OnDelete, and delete the failed pod."

@@ -19,9 +19,10 @@ within() {
 addresses() { { getent ahosts "$1" || true; } | cut -d ' ' -f 1 | sort -u; }
 
 # Whether every running member has the pod template of this revision, so that Kubernetes will stop none of them.
+# Takes a Service that selects this template.
 is_rolled_out() {
   local updated
-  updated=$(addresses "$UPDATED_SERVICE")
+  updated=$(addresses "$1")
   [[ $updated && $updated == "$(addresses "$MEMBERS_SERVICE")" ]]
 }
 

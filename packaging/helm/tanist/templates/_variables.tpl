@@ -86,6 +86,7 @@ REPLICAS: {{ quote .Values.members.replicas }}
 UPDATE_STRATEGY: {{ .Values.members.updateStrategy | default "RollingUpdate" }}
 MEMBERS_SERVICE: {{ include "tanist.domain" . }}
 UPDATED_SERVICE: {{ include "tanist.name" . }}-updated-{{ include "tanist.memberChecksum" . }}.{{ .Release.Namespace }}.svc
+PROPOSED_SERVICE: {{ include "tanist.name" . }}-proposed-{{ include "tanist.memberChecksum" . }}.{{ .Release.Namespace }}.svc
 APP_USER: {{ .Values.firstStart.user | default "" | quote }}
 APP_DATABASE: {{ .Values.firstStart.database | default "postgres" | quote }}
 FIXED_VALUES: {{ include "tanist.checkedValues" . | quote }}
