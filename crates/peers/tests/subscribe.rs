@@ -222,11 +222,12 @@ async fn certificate_of_another_cluster_cannot_subscribe() {
 async fn subscribers_are_bounded() {
     let setup = TestCluster::open();
     let (subscribers, address, _incoming) = setup.agent().await;
-    subscribers.publish(Bytes::from("picture"), true);
     let proxy = setup.identity("proxy-1", None);
     let mut all = Vec::new();
     for _ in 0..SUBSCRIBERS_MAX {
         let (_, mut reader, writer) = subscribe(&proxy, &address).await.unwrap();
+        // An agent stops sending a snapshot after a second, and this loop can take longer.
+        subscribers.publish(Bytes::from("picture"), true);
         reader.next().await.unwrap();
         all.push((reader, writer));
     }
