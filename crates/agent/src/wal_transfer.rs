@@ -57,7 +57,7 @@ pub struct WalRange {
 
 /// Answers a member's request for WAL.
 pub async fn answer(config: Arc<HostConfig>, state: &ClusterState, from: &NodeId, body: &[u8]) -> Bytes {
-    let may = state.members.get(from).is_some_and(|m| m.kind == Kind::Data && m.has_membership());
+    let may = state.members.get(from).is_some_and(|m| m.is_data_member());
     let request = serde_json::from_slice::<WalRequest>(body);
     let no = |why: String| (WalResponse::No(why), Vec::new());
     let (answer, bytes) = match request {

@@ -177,6 +177,12 @@ impl Member {
         self.has_membership() && !self.tags.no_vote
     }
 
+    /// Whether this is a data member that has joined and has not been removed.
+    #[must_use]
+    pub fn is_data_member(&self) -> bool {
+        self.kind == Kind::Data && self.has_membership()
+    }
+
     /// Whether this is a data member that has caught up and is not being removed.
     #[must_use]
     pub fn is_data_voter(&self) -> bool {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use cluster::command::{Change, Command, Kind, MemberState};
+use cluster::command::{Change, Command, MemberState};
 use cluster::epoch::{Cutover, CutoverChange, CutoverUpdate, Epoch, Purpose};
 use cluster::operation::Step;
 use cluster::state::Phase;
@@ -19,7 +19,7 @@ use postgres::upgrade_check::Scratch;
 use store::SubmitError;
 use tokio::time::sleep;
 
-use super::{restore, upgrade};
+use super::{cutover_plan, restore, upgrade};
 use crate::base::clock;
 use crate::base::snapshot::Snapshot;
 use crate::dispatch::calls::Dispatcher;
@@ -130,13 +130,11 @@ pub(crate) async fn remove_old_files(dispatcher: &Dispatcher) -> Result<Vec<Stri
     };
     let state = &*dispatcher.store.read().await.map_err(|why| failed(why.to_string()))?;
     if let Some(operation) = state.cutover_operation() {
-        let why = CommandRefusal::OperationRunning(operation.kind);
-        return Err(CodedError::new(why.code(), &why));
+        return Err(cutover_plan::refused(&CommandRefusal::OperationRunning(operation.kind)));
     }
     let Some(epoch) = state.epochs.last() else { return Ok(Vec::new()) };
     let call = &PeerCall::Cutover(CutoverCall::RemoveOld { up_to: epoch.id });
-    let members =
-        state.members.iter().filter(|(_, member)| member.kind == Kind::Data && member.has_membership());
+    let members = state.members.iter().filter(|(_, member)| member.is_data_member());
     let nodes: Vec<NodeId> = members.map(|(node, _)| node.clone()).collect();
     let asked = nodes.into_iter().map(|node| async move {
         match dispatcher.call_member_within::<bool>(state, &node, call, SLOW_CALL_LIMIT).await {

@@ -113,7 +113,7 @@ fn start_command(dispatcher: &Dispatcher, term: Term, plan: CutoverPlan) -> Comm
     Command { at_ms: clock::unix_ms(), by: dispatcher.certificates.config.name.clone(), change }
 }
 
-fn refused(why: &CommandRefusal) -> CodedError {
+pub(super) fn refused(why: &CommandRefusal) -> CodedError {
     CodedError::new(why.code(), why)
 }
 

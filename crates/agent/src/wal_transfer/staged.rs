@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::command::Kind;
 use cluster::report::Progress;
 use cluster::{ClusterState, MemberId, NodeId};
 use peers::{BulkConnection, Peers};
@@ -30,7 +29,7 @@ pub struct ChunkRequest {
 
 impl ChunkRequest {
     pub async fn answer(self, local: &LocalServer, state: &ClusterState, from: &NodeId) -> Bytes {
-        if !state.members.get(from).is_some_and(|m| m.kind == Kind::Data && m.has_membership()) {
+        if !state.members.get(from).is_some_and(|m| m.is_data_member()) {
             return format!("{from} is not a database member of this cluster").into();
         }
         let (dir, owner) = (local.site().dir.clone(), local.site().run_as);

@@ -7,7 +7,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 
-use super::election::{check_opening_rule, check_term, push_rule};
+use super::election::{check_opening_rule, check_term, record_election};
 use super::eligibility::check_eligible;
 use super::operation_record::check_conflicts;
 use crate::command::{Change, Command};
@@ -258,33 +258,24 @@ fn begin_epoch(s: &mut ClusterState, c: &Command, epoch: Epoch, rule: SyncRule) 
             member.state = MemberState::Clone;
         }
     }
-    let elected = Leadership {
+    let next = Leadership {
         term,
-        phase: Phase::Elected,
-        leader: Some(leader.clone()),
         coordinator: Some(c.by.clone()),
         paused: s.leadership.paused,
-        since_ms: c.at_ms,
         ..Leadership::default()
     };
-    if let Leadership { term, leader: Some(leader), .. } = core::mem::replace(&mut s.leadership, elected) {
+    if let Leadership { term, leader: Some(leader), .. } = core::mem::replace(&mut s.leadership, next) {
         let old_leader = Some(leader.node.clone());
         s.note(c, Reason::TermBegan { trigger: Trigger::HandedOver { leader, term }, old_leader });
     }
     let (tli, parent_tli) = (Timeline(s.tli_next), epoch.base.lineage.timeline);
     let base = Position::new(Term(0), epoch.base.end);
-    s.elections.push(Election {
-        term,
-        leader: leader.clone(),
-        tli,
-        parent_tli,
-        base,
-        rule: rule.clone(),
-        opened: None,
-    });
-    s.tli_next = s.tli_next.saturating_add(TIMELINE_STRIDE);
     s.rules.clear();
-    push_rule(s, &leader, rule.clone());
+    record_election(
+        s,
+        c,
+        Election { term, leader: leader.clone(), tli, parent_tli, base, rule: rule.clone(), opened: None },
+    );
     s.sysid = epoch.base.sysid;
     s.note(c, Reason::EpochBegan(Box::new(epoch.plan.purpose.clone())));
     let evidence = epoch.plan.participants().map(|member| member.node.clone()).collect();

@@ -83,23 +83,22 @@ pub(super) fn elect(s: &mut ClusterState, c: &Command, b: &Ballot, planned: bool
         s.leadership.leader.as_ref().map(|l| l.node.clone()).filter(|n| planned && !evidence.contains(n));
     evidence.extend(old);
     let unknown_end = primary_with_unknown_wal_end(s, b.term, &b.evidence).filter(|old| *old != b.leader);
-    s.elections.push(Election {
-        term: b.term,
-        leader: b.leader.clone(),
-        tli: b.tli,
-        parent_tli: b.parent_tli,
-        base,
-        rule: rule.clone(),
-        opened: None,
-    });
     if on(Mutant::OldRuleDropped) {
         s.rules.clear();
     }
-    push_rule(s, &b.leader, rule.clone());
-    s.tli_next = s.tli_next.saturating_add(TIMELINE_STRIDE);
-    s.leadership.phase = Phase::Elected;
-    s.leadership.leader = Some(b.leader.clone());
-    s.leadership.since_ms = c.at_ms;
+    record_election(
+        s,
+        c,
+        Election {
+            term: b.term,
+            leader: b.leader.clone(),
+            tli: b.tli,
+            parent_tli: b.parent_tli,
+            base,
+            rule: rule.clone(),
+            opened: None,
+        },
+    );
     let leader = b.leader.node.clone();
     s.note(c, Reason::Elected { leader, position: base, evidence, rule, planned });
     if let Some(old) = unknown_end {
@@ -107,6 +106,16 @@ pub(super) fn elect(s: &mut ClusterState, c: &Command, b: &Ballot, planned: bool
         s.note(c, Reason::MayBeLost { leader: old.node, beyond: base.lsn, time_ms });
     }
     Ok(())
+}
+
+/// Enters phase `Elected`: activates the election's rule, and reserves its timeline.
+pub(super) fn record_election(s: &mut ClusterState, c: &Command, election: Election) {
+    push_rule(s, &election.leader, election.rule.clone());
+    s.tli_next = election.tli.0.saturating_add(TIMELINE_STRIDE);
+    s.leadership.phase = Phase::Elected;
+    s.leadership.leader = Some(election.leader.clone());
+    s.leadership.since_ms = c.at_ms;
+    s.elections.push(election);
 }
 
 /// While failover is paused, only the previous primary can be elected, unless an operator began this term.

@@ -6,7 +6,7 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
-use super::election::{check_opening_rule, check_term, push_rule};
+use super::election::{check_opening_rule, check_term, record_election};
 use super::eligibility::check_eligible;
 use super::operation_record::check_conflicts;
 use crate::apply::new_store::TIMELINE_GAP;
@@ -16,7 +16,6 @@ use crate::member::MemberState;
 use crate::operation::OperationKind;
 use crate::protocol::ballot::Evidence;
 use crate::protocol::election::{Election, Phase};
-use crate::protocol::lineage::TIMELINE_STRIDE;
 use crate::protocol::sync_rule::SyncRule;
 use crate::refused::{CommandRefusal, Result};
 use crate::standby_cluster::{
@@ -144,19 +143,11 @@ fn take_over(s: &mut ClusterState, c: &Command, reported: &Evidence, rule: &Sync
     let tli = if reopens { Timeline(s.tli_next) } else { timeline_after(parent_tli, s.tli_next) };
     let base = Position::new(Term(0), lsn);
     let (rule, node) = (rule.clone(), leader.node.clone());
-    s.elections.push(Election {
-        term,
-        leader: leader.clone(),
-        tli,
-        parent_tli,
-        base,
-        rule: rule.clone(),
-        opened: None,
-    });
-    push_rule(s, leader, rule.clone());
-    s.tli_next = tli.0.saturating_add(TIMELINE_STRIDE);
-    (s.leadership.phase, s.leadership.leader, s.leadership.since_ms) =
-        (Phase::Elected, Some(leader.clone()), c.at_ms);
+    record_election(
+        s,
+        c,
+        Election { term, leader: leader.clone(), tli, parent_tli, base, rule: rule.clone(), opened: None },
+    );
     let how = Promoted { term, source: source.cluster, shared: order.fork.unwrap_or(lsn), end: order.end };
     s.promoted = Some(Box::new(how.clone()));
     s.note(c, Reason::Standby(StandbyEvent::Promoted(how)));

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use api::upgrade::{ExtensionUpdate, UpgradeBody};
 use cluster::CodedError;
-use cluster::command::Kind;
 use cluster::epoch::UpgradePlan;
 use itertools::Itertools;
 use postgres::upgrade_check::Survey;
@@ -62,11 +61,7 @@ pub(super) fn refusals(survey: &Survey, from: u32, request: &UpgradeBody) -> Vec
 }
 
 pub(super) fn warnings(survey: &Survey, plan: &UpgradePlan, snapshot: &Snapshot) -> Vec<String> {
-    let members = snapshot
-        .state
-        .members
-        .iter()
-        .filter(|(_, member)| member.kind == Kind::Data && member.has_membership());
+    let members = snapshot.state.members.iter().filter(|(_, member)| member.is_data_member());
     let behind = members.filter(|(node, member)| {
         let server = snapshot.forecast_input().alive(node).and_then(|report| report.server.as_ref());
         let streams = server.is_some_and(|server| server.streaming.is_some() && !server.replay_paused);
