@@ -66,7 +66,7 @@ pub(super) async fn follow_cutover(
     globals: &Globals,
 ) -> Result<OperationStatus> {
     globals.print_text(&format!(
-        "Started. Until it takes effect, stop it with 'tanist operation cancel {kind}', not with Ctrl-C."
+        "Started. Ctrl-C does not stop it. To cancel it before it takes effect, run 'tanist operation cancel {kind}'."
     ));
     follow(kind, Some(id), globals).await
 }
@@ -118,7 +118,7 @@ async fn follow(kind: OperationKind, id: Option<u64>, globals: &Globals) -> Resu
         // The detail is missing whenever a member is slow to report it.
         let same_step = shown.as_ref().filter(|shown| shown.step == operation.step);
         if same_step.is_none() && operation.step == Some(Step::Finish.to_string()) {
-            globals.print_text(&format!("The {kind} has taken effect, and the cluster accepts writes."));
+            globals.print_text(&format!("The {kind} has taken effect."));
         }
         operation.detail = operation.detail.take().or_else(|| same_step?.detail.clone());
         let line = format!("{kind}: {}", describe(&operation));
