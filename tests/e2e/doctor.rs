@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use playground::layout::PlannedNode;
 use serde_json::Value;
 
-use crate::harness::{TestCluster, WAIT_TIMEOUT, local_sql, run_test};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, local_sql, run_test, wait_until};
+use crate::proxy::client;
 
 /// Runs `tanist doctor --json`, and returns the report and the exit code.
 fn doctor(cluster: &TestCluster) -> (Value, Option<i32>) {
@@ -46,19 +47,11 @@ pub async fn wait_until_reported<T>(
 
 /// Waits for each finding, runs the printed commands in order, and waits for the findings to disappear.
 async fn check_found_and_fixed(cluster: &TestCluster, broken: &[(&str, &str)]) {
-    check_found_and_fixed_with(cluster, broken, || ()).await;
-}
-
-/// Like `check_found_and_fixed`, but calls `break_again` whenever a finding is missing.
-async fn check_found_and_fixed_with(cluster: &TestCluster, broken: &[(&str, &str)], break_again: impl Fn()) {
     let command = |f: &Value| f["command"].as_str().map(ToString::to_string);
     let commands = wait_until_reported(cluster, "each finding", |report| {
         let found =
             |(code, about): &(&str, &str)| findings(report, code, about).iter().any(|f| command(f).is_some());
         let all = report["findings"].as_array().unwrap();
-        if !broken.iter().all(found) {
-            break_again();
-        }
         broken.iter().all(found).then(|| all.iter().filter_map(command).collect::<Vec<_>>())
     });
     for command in commands.await {
@@ -69,6 +62,30 @@ async fn check_found_and_fixed_with(cluster: &TestCluster, broken: &[(&str, &str
         broken.iter().all(|(code, about)| findings(report, code, about).is_empty()).then_some(())
     };
     wait_until_reported(cluster, "no finding", gone).await;
+}
+
+/// The agent restores a changed password too, so the printed command must tolerate a concurrent change.
+async fn check_password_is_restored(cluster: &TestCluster, leader: &PlannedNode) {
+    let change = "BEGIN; LOCK pg_authid IN EXCLUSIVE MODE; ALTER ROLE tanist_replication PASSWORD 'another'";
+    let command = wait_until_reported(cluster, "the changed password", |report| {
+        let found = findings(report, "TAN0753", "tanist_replication");
+        let command = found.iter().find_map(|f| f["command"].as_str().map(String::from));
+        if command.is_none() {
+            sql(cluster, leader, &[&format!("{change}; COMMIT")]);
+        }
+        command
+    })
+    .await;
+    let rival = client(&cluster.stage.url_of(leader)).await;
+    rival.batch_execute(change).await.unwrap();
+    let mut fixing = Command::new("sh").args(["-c", &command]).spawn().unwrap();
+    let waits = "SELECT FROM pg_stat_activity WHERE application_name = 'psql' AND wait_event_type = 'Lock'";
+    let is_waiting = || local_sql(cluster, leader, &format!("SELECT EXISTS ({waits})")).as_deref() == Ok("t");
+    wait_until(is_waiting, "the command to wait").await;
+    rival.batch_execute("COMMIT").await.unwrap();
+    assert!(fixing.wait().unwrap().success(), "{command}");
+    let is_gone = |report: &Value| findings(report, "TAN0753", "tanist_replication").is_empty().then_some(());
+    wait_until_reported(cluster, "the restored password", is_gone).await;
 }
 
 fn sql(cluster: &TestCluster, node: &PlannedNode, statements: &[&str]) {
@@ -135,22 +152,17 @@ fn doctor_finds_problems_and_its_printed_commands_fix_them() {
 
         break_the_database(&cluster, &leader);
         let there = [("TAN0760", "it's me"), ("TAN0758", "left_behind"), ("TAN0761", "Scratch")];
-        let and = [
-            ("TAN0753", "tanist_replication"),
-            ("TAN0767", "german"),
-            ("TAN0763", "max_slot_wal_keep_size = -1"),
-        ];
-        // The agent restores this password every few seconds, possibly before the doctor has looked.
-        let change_password =
-            || sql(&cluster, &leader, &["ALTER ROLE tanist_replication PASSWORD 'another'"]);
+        let and = [("TAN0767", "german"), ("TAN0763", "max_slot_wal_keep_size = -1")];
         let files =
             "SELECT pg_relation_filenode('names_pkey'), pg_relation_filenode('pg_database_datname_index')";
         let before = local_sql(&cluster, &leader, files).unwrap();
-        check_found_and_fixed_with(&cluster, &[there, and].concat(), change_password).await;
+        check_found_and_fixed(&cluster, &[&there[..], &and].concat()).await;
         let after = local_sql(&cluster, &leader, files).unwrap();
         let (before, after) = (before.split_once('|').unwrap(), after.split_once('|').unwrap());
         assert_ne!(before.0, after.0, "the table's index is rebuilt");
         assert_eq!(before.1, after.1, "the catalogs are left alone");
+
+        check_password_is_restored(&cluster, &leader).await;
 
         wait_until_reported(&cluster, "a healthy cluster again", is_well).await;
         // A cluster that the doctor finds healthy must survive a switchover.

@@ -66,13 +66,16 @@ fn changed(facts: &ClusterFacts, role: &str, file: &str) -> Vec<Finding> {
     let Some(leader) = facts.leader() else { return vec![found] };
     let path = api::diagnostics::shell_word(&format!("{}/{file}", leader.checkup.secrets));
     // To keep the password out of arguments and logs, psql reads the file itself and logging is disabled. The
-    // commit does not wait for standbys, because they may all be unable to log in.
+    // commit does not wait for standbys, because they may all be unable to log in. The agent restores the
+    // password too, and without the lock one of two concurrent changes would fail.
     let lines = [
         format!("\\set p `cat {path}`"),
         "SET synchronous_commit = local; SET log_min_messages = fatal; SET log_min_error_statement = panic; \
          SET track_activities = off; SET pg_stat_statements.track = none;"
             .to_string(),
-        format!("ALTER ROLE {role} PASSWORD :'p';"),
+        format!(
+            "BEGIN; LOCK pg_authid IN SHARE ROW EXCLUSIVE MODE; ALTER ROLE {role} PASSWORD :'p'; COMMIT;"
+        ),
     ];
     let lines = lines.map(|l| api::diagnostics::shell_word(&l)).join(" ");
     vec![found.run(leader.name, format!("printf '%s\\n' {lines} | {} -d postgres", leader.checkup.psql))]
