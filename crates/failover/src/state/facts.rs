@@ -263,6 +263,11 @@ impl LocalState {
         if before.leadership.term != state.leadership.term || reinit(before) != reinit(state) {
             (self.repair.checked, self.repair.next_clone) = (None, Time::default());
         }
+        let delay = |s: &ClusterState| s.members.get(&self.node).map(|m| m.tags.delay_s);
+        if delay(before) > delay(state) {
+            // A delayed standby streams only after it has replayed its own WAL, which it may do only now.
+            self.not_streaming_since = None;
+        }
         let stops = |s: &ClusterState| s.leadership.target.is_some() || s.is_cutting_over();
         if stops(before) && !stops(state) {
             // The next switchover needs its own checkpoints, because buffers will be dirty again by then.

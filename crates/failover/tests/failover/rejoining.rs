@@ -7,6 +7,7 @@ use cluster::report::{LeaderReport, ServerReport, ServerState};
 use cluster::state::Opening;
 use cluster::{Action, Durability, Lineage, Lsn, Term, Timeline};
 use failover::rejoin::{rejoin, stranded_by};
+use failover::{Controller, ControllerEvent};
 
 use crate::clarifications::{Fixture, at, id, node};
 
@@ -46,6 +47,18 @@ fn a_standby_that_stops_streaming_is_restarted_sooner_before_the_term_opens() {
         (fixture.me.streamed, fixture.state.leadership.phase) = (Term(1), phase);
         let follow = Action::Follow { term: Term(1), leader: id("n1"), restart };
         assert_eq!(rejoin(&fixture.view()).action, Some(follow), "{phase:?}, {ms} ms");
+    }
+}
+
+#[test]
+fn removing_a_replay_delay_restarts_the_timeout_for_streaming() {
+    let mut fixture = without_wal_for(NOW_MS);
+    let mut controller = Controller::new(fixture.me.clone());
+    for (delay_s, is_counting) in [(3600, true), (0, false)] {
+        fixture.state.members.get_mut(&node("n3")).expect("it is a member").tags.delay_s = delay_s;
+        fixture.state.revision += 1;
+        controller.step(fixture.now, 0, ControllerEvent::State(fixture.state.clone().into()));
+        assert_eq!(controller.view(fixture.now, 0).me.not_streaming_since.is_some(), is_counting);
     }
 }
 
