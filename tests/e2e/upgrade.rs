@@ -1,7 +1,7 @@
 //! A cluster that any release created keeps working with this build.
 //!
-//! Each release is built from this repository's history, once, as `target/released/COMMIT/tanist`.
-//! `TANIST_E2E_RELEASED` names a directory to use instead of `target/released`.
+//! Each release is built from this repository's history, once, as `COMMIT/tanist` in the directory
+//! `TANIST_E2E_RELEASED`, or else in `target/released`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -207,12 +207,17 @@ fn find_or_build(release: &Release) -> Option<PathBuf> {
         );
         return None;
     }
-    let (source, archive) = (dir.join("source"), dir.join("source.tar"));
+    let source = target.join("released").join(commit).join("source");
+    let archive = source.with_extension("tar");
     fs::create_dir_all(&source).unwrap();
     run(git().args(["archive", commit, "--output"]).arg(&archive));
     run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&source));
     build(release, &source, &target);
-    fs::rename(source.join("target/debug/tanist"), &program).unwrap();
+    // Other checkouts may share the directory, and must not find a partial file.
+    let partial = dir.join(format!("tanist.{}", std::process::id()));
+    fs::create_dir_all(&dir).unwrap();
+    fs::copy(source.join("target/debug/tanist"), &partial).unwrap();
+    fs::rename(partial, &program).unwrap();
     fs::remove_dir_all(&source).and_then(|()| fs::remove_file(&archive)).unwrap();
     Some(program)
 }
