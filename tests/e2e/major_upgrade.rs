@@ -17,6 +17,7 @@ use crate::harness::{
 use crate::operations::release;
 use crate::proxy::client;
 use crate::servers::{EtcdCluster, is_there};
+use crate::sessions::PinnedClients;
 use crate::upgrade_checks;
 
 const CONTENTS: &str = "CREATE EXTENSION amcheck;
@@ -143,13 +144,18 @@ fn major_upgrade_under_load_causes_no_client_error_and_copies_no_table() {
         upgrade_checks::bad_input_is_refused(&cluster, &new).await;
         let (stock, reader) = (Stock::read(&cluster).await, client(&cluster.stage.document().read_url).await);
         let frozen = cluster.stage.plan.node_dir(&cluster.leader().await).join("frozen.json");
+        let url = cluster.stage.document().write_url;
+        let (pinned, rival) = (PinnedClients::connect(&url).await, client(&url).await);
         let (mut command, mut reads_in_pause) = (upgrade(&cluster, &new), 0);
         let upgrading = std::thread::spawn(move || stdout(&mut command));
-        while !upgrading.is_finished() {
-            let was_paused = frozen.exists();
-            reader.simple_query("SELECT count(*), pg_sleep(0.02) FROM stock").await.unwrap();
-            reads_in_pause += u32::from(was_paused && frozen.exists());
-        }
+        let read = async {
+            while !upgrading.is_finished() {
+                let was_paused = frozen.exists();
+                reader.simple_query("SELECT count(*), pg_sleep(0.02) FROM stock").await.unwrap();
+                reads_in_pause += u32::from(was_paused && frozen.exists());
+            }
+        };
+        pinned.outlast(&rival, read).await;
         upgrading.join().unwrap();
         assert!(reads_in_pause >= 5, "only {reads_in_pause} reads were served while the primary was stopped");
         upgrade_checks::follow_up_commands_are_idempotent(&cluster, &new);
@@ -349,8 +355,9 @@ fn soak_upgrade_from_11_to_15_is_followed_by_a_restorable_backup() {
         stdout(&mut upgrade(&cluster, &new));
         tanist(&cluster, &["upgrade", "--update-extensions", "--yes"]);
         stock.check(&cluster, &new, None).await;
-        let (verified, labels) = (source::backup(&cluster, &["verify"]).await, source::labels(&cluster));
-        assert!(verified != before && labels.contains(&before), "{verified} {labels:?}");
+        let verified = source::backup(&cluster, &["verify"]).await;
+        assert_eq!(source::labels(&cluster), [verified]);
+        assert_eq!(source::list(&cluster).earlier_backups[0].label, before);
         fail_over_and_end(cluster).await;
     });
 }

@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{AsyncMessage, Client, Config, NoTls};
 
@@ -47,20 +48,53 @@ async fn is_true(client: &Client, expression: &str) -> bool {
     client.query_one(&format!("SELECT {expression}"), &[]).await.unwrap().get(0)
 }
 
-#[test]
-fn listen_and_advisory_locks_survive_switchovers() {
-    run_test(async {
-        let cluster = TestCluster::begin_behind_proxy("moved-sessions").await;
-        let url = cluster.stage.document().write_url;
-        let (_, other_proxy) = add_local_proxy(&cluster, &cluster.standby().await).await;
-        let (listener, holder, waiter) =
-            (Listener::connect(&url).await, client(&url).await, client(&url).await);
+/// A listener, a lock holder, and a client that waits for that lock.
+pub struct PinnedClients {
+    listener: Listener,
+    holder: Client,
+    waiting: JoinHandle<Result<u64, tokio_postgres::Error>>,
+}
+
+impl PinnedClients {
+    pub async fn connect(url: &str) -> Self {
+        let (listener, holder, waiter) = (Listener::connect(url).await, client(url).await, client(url).await);
         holder.batch_execute(LOCKS).await.unwrap();
         holder
             .batch_execute("SET default_transaction_isolation = serializable; SET app.role = 'leader'")
             .await
             .unwrap();
         let waiting = tokio::spawn(async move { waiter.execute("SELECT pg_advisory_lock(-7)", &[]).await });
+        Self { listener, holder, waiting }
+    }
+
+    /// Runs `event` while `rival` sends notifications and tries to take the locks. Then checks that the clients
+    /// have lost nothing.
+    pub async fn outlast(self, rival: &Client, event: impl Future<Output = ()>) {
+        let Self { listener, holder, waiting } = self;
+        let compete = async {
+            loop {
+                rival.batch_execute(NOTIFY).await.unwrap();
+                assert!(!is_true(rival, "pg_try_advisory_lock(-7) OR pg_try_advisory_lock(-1, 2)").await);
+            }
+        };
+        tokio::select! { () = compete => {}, () = event => {} }
+        assert!(!listener.client.is_closed());
+        wait_until_async(async || listener.has_received_all().await, "every notification, once and in order")
+            .await;
+        assert!(is_true(&holder, "current_setting('app.role') = 'leader' AND pg_advisory_unlock(-7)").await);
+        assert!(!waiting.is_finished());
+        assert!(is_true(&holder, "pg_advisory_unlock(-7) AND pg_advisory_unlock_shared(-1, 2)").await);
+        waiting.await.unwrap().unwrap();
+    }
+}
+
+#[test]
+fn listen_and_advisory_locks_survive_switchovers() {
+    run_test(async {
+        let cluster = TestCluster::begin_behind_proxy("moved-sessions").await;
+        let url = cluster.stage.document().write_url;
+        let (_, other_proxy) = add_local_proxy(&cluster, &cluster.standby().await).await;
+        let movable = PinnedClients::connect(&url).await;
         let rival = client(&other_proxy).await;
         let pinned = client(&other_proxy).await;
         pinned.batch_execute("CREATE TEMP TABLE scratch ()").await.unwrap();
@@ -69,26 +103,13 @@ fn listen_and_advisory_locks_survive_switchovers() {
             wait_until(lists_it, "the pinned client of a member's proxy").await;
         }
         drop(pinned);
-        let compete = async {
-            loop {
-                rival.batch_execute(NOTIFY).await.unwrap();
-                assert!(!is_true(&rival, "pg_try_advisory_lock(-7) OR pg_try_advisory_lock(-1, 2)").await);
-            }
-        };
         let switch = async {
             for _ in 0..3 {
                 cluster.hand_over().await;
                 cluster.whole().await;
             }
         };
-        tokio::select! { () = compete => {}, () = switch => {} }
-        assert!(!listener.client.is_closed());
-        wait_until_async(async || listener.has_received_all().await, "every notification, once and in order")
-            .await;
-        assert!(is_true(&holder, "current_setting('app.role') = 'leader' AND pg_advisory_unlock(-7)").await);
-        assert!(!waiting.is_finished());
-        assert!(is_true(&holder, "pg_advisory_unlock(-7) AND pg_advisory_unlock_shared(-1, 2)").await);
-        waiting.await.unwrap().unwrap();
+        movable.outlast(&rival, switch).await;
         end_without_client_errors(cluster).await;
     });
 }

@@ -124,13 +124,24 @@ pub fn mark_query(is_marked: bool) -> String {
     own(&format!("SELECT {function}{:?}", Switchover::MOVE_LOCK))
 }
 
+/// Checks that the agent waits for moving sessions on its restarted server. It does so only if no transaction has
+/// committed since they left. See [`all_true`].
+#[must_use]
+pub fn is_awaited_query() -> String {
+    let (class, object) = Switchover::AWAIT_LOCK;
+    own(&format!(
+        "SELECT true FROM pg_lock_status() WHERE locktype = 'advisory' AND classid = {class} AND objid = {object} \
+         AND objsubid = 2"
+    ))
+}
+
 /// The query for the current transaction snapshot. Its result is passed to [`nothing_committed_query`].
 #[must_use]
 pub fn snapshot_query() -> String {
     own("SELECT txid_current_snapshot()")
 }
 
-/// Checks that no commit has become visible since a snapshot of the former primary. See [`all_true`].
+/// Checks that no commit has become visible since a snapshot from before the promotion. See [`all_true`].
 #[must_use]
 pub fn nothing_committed_query(snapshot: &str) -> String {
     let then = quoted(snapshot);

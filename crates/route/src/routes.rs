@@ -62,6 +62,9 @@ pub struct Handover {
     pub target: String,
     /// The time that open transactions get to finish.
     pub grace_ms: u64,
+    /// The target is the primary's own server, which is restarted for a major upgrade.
+    #[serde(default)]
+    pub restarts: bool,
     /// The primary has terminated the sessions that are not being moved.
     pub quiesced: bool,
 }

@@ -69,6 +69,8 @@ pub struct ControlFile {
     pub timeline: Timeline,
     /// The parent timeline if that checkpoint ended a recovery; otherwise equal to `timeline`.
     pub previous_timeline: Timeline,
+    /// The next transaction ID at the last checkpoint, without its epoch.
+    pub next_xid: u32,
     /// The LSN that a standby must replay to be consistent; 0/0 on a primary.
     pub min_recovery: Lsn,
     /// The timeline of `min_recovery`; 0 on a primary.
@@ -197,6 +199,7 @@ fn read_fields(bytes: &[u8], version: u32, layout: &ControlFileLayout) -> Result
         redo: Lsn(u64_at(bytes, 40)),
         timeline: Timeline(u32_at(bytes, 48)),
         previous_timeline: Timeline(u32_at(bytes, 52)),
+        next_xid: u32_at(bytes, 64),
         min_recovery: Lsn(u64_at(bytes, layout.min_recovery)),
         min_recovery_timeline: Timeline(u32_at(bytes, layout.min_recovery + 8)),
         backup_start: Lsn(u64_at(bytes, layout.min_recovery + 16)),

@@ -55,10 +55,11 @@ impl ActionContext {
     }
 
     /// Creates the slots that a new epoch's directory lacks. The partners need theirs to acknowledge the first
-    /// commit, and the others keep the WAL from the start of the epoch.
-    /// It runs beside the promotion.
+    /// commit, and the others keep the WAL from the start of the epoch. It runs in the background,
+    /// after the start and again before the promotion, in case the agent was restarted in between.
     pub(super) fn create_first_slots(&self) {
-        if self.view.state().cutover_step() != Some(Step::Start) {
+        let state = self.view.state();
+        if state.cutover_step() != Some(Step::Start) || !state.is_led_by(&self.view.me()) {
             return;
         }
         let (local, slots) = (self.local.clone(), self.view.slots());

@@ -109,6 +109,7 @@ impl ActionContext {
             Action::StartDisconnected => {
                 self.lower_limits().await;
                 self.local.lifecycle.start_without_upstream().await?;
+                self.create_first_slots();
             }
             Action::Fence { term } => self.fence(*term).await?,
             Action::Recruit { term } => return self.recruit(*term).await.map(ActionOutcome::Recruited),
@@ -266,19 +267,19 @@ impl ActionContext {
         let held = self.routing.hold(term);
         let drain = async {
             self.routing.drain(term).await;
-            if self.local.lifecycle.quiesce_for_moving_sessions().await {
-                held.announce_quiesced();
-                self.local.lifecycle.await_moving_sessions().await;
-            }
+            let moving = self.local.lifecycle.quiesce_for_moving_sessions().await?;
+            held.announce_quiesced();
+            self.local.lifecycle.await_moving_sessions().await;
+            Some(moving)
         };
         let mut agreed = self.store.watch();
-        tokio::select! {
+        let moving = tokio::select! {
             biased;
             _ = agreed.wait_for(|state| !is_handed_over(state, term)) => {
                 return Err(cancelled_error("the switchover was canceled before the shutdown"));
             }
-            () = drain => {}
-        }
+            moving = drain => moving,
+        };
         let _paused = self.local.archiver.pause_archiver();
         let is_upgrade = self
             .view
@@ -286,6 +287,9 @@ impl ActionContext {
             .running_operation(OperationKind::MajorUpgrade)
             .is_some_and(|running| running.step == Step::Stop);
         let end = self.local.lifecycle.shut_down_for_handover(HAND_OVER_LIMIT, is_upgrade).await?;
+        if let Some(sessions) = moving.filter(|_| is_upgrade && end.is_some()) {
+            self.local.lifecycle.expect_return(sessions, term.next());
+        }
         self.vips.wait_until_gone().await;
         self.persist(|v| {
             v.resigned = v.resigned.max(term);
@@ -329,9 +333,13 @@ impl ActionContext {
             let until = began + failover::fencing::initial_guard_timeout(&state);
             Ok(local.site().guard.arm(Some(clock::boot_ms(until))).await?)
         };
+        // Other members wait longer for a candidate that reports progress.
+        let (what, detail) = ("pre-promote".to_string(), "waiting for moving sessions".to_string());
+        let waiting = || self.report_progress(Progress { what, percent: None, detail });
+        let have_returned = self.local.lifecycle.await_return(term, waiting).await;
         self.local.promoter.promote(params, validate).await?;
         // Migrated sessions must repeat their LISTEN commands before the first commit of this term.
-        if self.view.state().leadership.target.is_some() {
+        if have_returned || self.view.state().leadership.target.is_some() {
             self.local.lifecycle.await_moving_sessions().await;
         }
         Ok(())

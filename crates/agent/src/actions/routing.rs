@@ -78,13 +78,17 @@ fn grace_ms(state: &ClusterState) -> u64 {
         .unwrap_or(state.settings.switchover_grace_ms)
 }
 
-/// The switchover details for the proxies, or `None` if no other server takes over, as in a restart or a
-/// demotion.
+/// Where the proxies move sessions to, or `None` if they cannot, as in a restart, a restore or a demotion.
 fn handover(state: &ClusterState, quiesced: bool) -> Option<Handover> {
-    let to = state.leadership.target.as_ref()?.to.as_ref().filter(|to| !state.is_led_by(to))?;
+    let upgrade = state.cutover.as_ref().filter(|it| it.plan.purpose.is_upgrade() && state.is_cutting_over());
+    let to = match upgrade {
+        Some(upgrade) => &upgrade.plan.source.node,
+        None => state.leadership.target.as_ref()?.to.as_ref().filter(|to| !state.is_led_by(to))?,
+    };
     Some(Handover {
         target: state.members.get(to)?.addresses.postgres.clone(),
         grace_ms: grace_ms(state),
+        restarts: upgrade.is_some(),
         quiesced,
     })
 }

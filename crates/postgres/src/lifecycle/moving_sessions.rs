@@ -3,11 +3,16 @@
 //!
 //! A proxy marks such a session with a shared advisory lock. It completes a move only if the primary was
 //! quiesced, so a failure or a timeout here only disconnects that client, and never stops the switchover.
+//!
+//! In a major upgrade, the new server does not exist yet when the sessions leave the old one. It therefore waits
+//! for them before its promotion.
 
 use std::time::{Duration, Instant};
 
+use cluster::Term;
 use cluster::state::Switchover;
 use tokio::time::{sleep, timeout};
+use wal::control_file::ControlFile;
 
 use super::start_stop::Lifecycle;
 use crate::error::Result;
@@ -16,15 +21,25 @@ use crate::instance::POLL;
 /// How long to wait without any session finishing. `WAIT_LIMIT` caps the total wait.
 const STALL_LIMIT: Duration = Duration::from_millis(500);
 const WAIT_LIMIT: Duration = Duration::from_secs(2);
+/// How long a restarted server waits for the sessions, each of which must log in.
+const RETURN_LIMIT: Duration = Duration::from_secs(5);
+const OLDEST_XID: &str = "SELECT txid_snapshot_xmin(txid_current_snapshot()) % 4294967296";
+
+/// The sessions that proxies are moving away from the primary.
+#[derive(Clone, Copy, Debug)]
+pub struct MovingSessions {
+    count: usize,
+    /// Every transaction before this one had ended when the sessions received their last notifications.
+    oldest_xid: Option<u32>,
+}
 
 impl Lifecycle {
-    /// Returns whether proxies are moving sessions to the next primary, and if so terminates all other
-    /// clients.
+    /// If proxies are moving sessions to the next primary, terminates all other clients.
     ///
     /// During the shutdown, those clients could otherwise acquire a moving session's lock, or notify a
     /// listener that has exited. A client that reconnects afterward cannot get the lock, because the
     /// postmaster signals the newest backend first (`SignalChildren`).
-    pub async fn quiesce_for_moving_sessions(&self) -> bool {
+    pub async fn quiesce_for_moving_sessions(&self) -> Option<MovingSessions> {
         let marked = marked_sessions();
         let others = format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) \
@@ -33,16 +48,48 @@ impl Lifecycle {
         );
         let quiesce = async {
             let sql = self.pg.shared_sql().await?;
-            if sql.rows("list moving sessions", &marked).await?.is_empty() {
-                return Ok(false);
-            }
-            if !self.await_no_rows(&others).await? {
-                return Ok(false);
+            let count = sql.rows("list moving sessions", &marked).await?.len();
+            if count == 0 || !self.await_no_rows(&others).await? {
+                return Result::Ok(None);
             }
             // In older versions, a backend that is terminated directly after its commit does not wake the listeners.
-            sql.rows("wake the listeners", "NOTIFY tanist").await.map(|_| true)
+            sql.rows("wake the listeners", "NOTIFY tanist").await?;
+            let oldest_xid = sql.value("report its oldest transaction", OLDEST_XID).await?.parse().ok();
+            Ok(Some(MovingSessions { count, oldest_xid }))
         };
-        matches!(timeout(WAIT_LIMIT, quiesce).await, Ok(Ok(true)))
+        timeout(WAIT_LIMIT, quiesce).await.ok()?.ok()?
+    }
+
+    /// After a clean shutdown, lets the sessions return before a promotion in `term`, unless they may have missed a
+    /// transaction.
+    pub fn expect_return(&self, sessions: MovingSessions, term: Term) {
+        let control = ControlFile::read(&self.pg.site.dir.pgdata());
+        if control.is_ok_and(|control| Some(control.next_xid) == sessions.oldest_xid) {
+            *self.returning_sessions.lock() = Some((term, sessions.count));
+        } else {
+            tracing::warn!("not moving sessions, because a transaction began directly before the shutdown");
+        }
+    }
+
+    /// Before a promotion in `term`, waits until the expected sessions hold their locks again. Returns whether any
+    /// were expected. `waiting` is called before the wait.
+    pub async fn await_return(&self, term: Term, waiting: impl FnOnce()) -> bool {
+        let expected = self.returning_sessions.lock().take().filter(|(expected_in, _)| *expected_in == term);
+        let Some((_, count)) = expected else { return false };
+        waiting();
+        let returned = async {
+            let (sql, marked) = (self.pg.sql().await?, marked_sessions());
+            let lock = format!("SELECT pg_try_advisory_lock_shared{:?}", Switchover::AWAIT_LOCK);
+            sql.rows("take an advisory lock", &lock).await?;
+            while sql.rows("list moving sessions", &marked).await?.len() < count {
+                sleep(POLL).await;
+            }
+            Result::Ok(())
+        };
+        if !matches!(timeout(RETURN_LIMIT, returned).await, Ok(Ok(()))) {
+            tracing::warn!("promoting the server although not all moving sessions have returned");
+        }
+        true
     }
 
     /// Waits until the proxies have released the advisory locks that mark sessions being moved.

@@ -55,6 +55,8 @@ pub struct Lifecycle {
     /// Held while a stopped server's files are being changed, even if the action that changes them was
     /// canceled. It prevents starting the server or replacing the directory meanwhile.
     data_dir: Arc<tokio::sync::Mutex<()>>,
+    /// The term before whose promotion moving sessions will reconnect, and their number.
+    pub(super) returning_sessions: os::sync::Mutex<Option<(cluster::Term, usize)>>,
 }
 
 impl Lifecycle {
@@ -67,7 +69,8 @@ impl Lifecycle {
         sync: Arc<SyncStandbys>,
         slot_copies: Arc<SlotCopies>,
     ) -> Self {
-        Self { pg, failures, last_seen, scanner, settings, sync, slot_copies, data_dir: Arc::default() }
+        let (data_dir, returning_sessions) = Default::default();
+        Self { pg, failures, last_seen, scanner, settings, sync, slot_copies, data_dir, returning_sessions }
     }
 
     /// Configures the directory to start as a standby, with a `synchronous_standby_names` that blocks all

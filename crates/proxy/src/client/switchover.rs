@@ -98,7 +98,14 @@ impl Client {
     }
 
     fn begin_move(&mut self) -> Option<Box<Moving>> {
-        let target = Rc::from(&*self.ctx.pooler.routing.borrow().handover.as_ref()?.target);
+        let (target, restarts) = self
+            .ctx
+            .pooler
+            .routing
+            .borrow()
+            .handover
+            .as_ref()
+            .map(|to| (Rc::from(&*to.target), to.restarts))?;
         // If the session took a lock recently, wait half the grace period before moving it, because an open
         // transaction may be waiting for that lock.
         let is_due = !self.has_short_pin() || Instant::now() >= self.ctx.moves_short_pins_at.get();
@@ -109,8 +116,13 @@ impl Client {
         old.info.client.set(self.info.id);
         self.has_tried_move = true;
         let is_prepared = Rc::<Cell<bool>>::default();
-        let steps =
-            SessionMove { ctx: self.ctx.pooler.clone(), old, target, is_prepared: is_prepared.clone() };
+        let steps = SessionMove {
+            ctx: self.ctx.pooler.clone(),
+            old,
+            target,
+            restarts,
+            is_prepared: is_prepared.clone(),
+        };
         Some(Box::new(Moving { since: Instant::now(), is_prepared, steps: Box::pin(steps.run()) }))
     }
 }

@@ -7,6 +7,9 @@
 //! | the target is promoted | | listens; checks that nothing was missed; is unmarked |
 //! | the new term is open | | goes to the client |
 //!
+//! In a major upgrade, the new connection can be opened only after the restart. It takes the locks and is marked
+//! while the agent delays the promotion.
+//!
 //! The agents wait for the marks, and [`route::movable`] has the queries.
 
 use std::cell::Cell;
@@ -18,6 +21,7 @@ use std::time::Duration;
 use route::movable::{self, MovableState};
 use tokio::time::{sleep, timeout};
 
+use super::Pool;
 use super::context::PoolContext;
 use super::load::LoadGuard;
 use super::pooled::PooledServer;
@@ -26,15 +30,27 @@ use crate::topology::routing::Routing;
 
 /// The interval between checks for a free login permit.
 const LOGIN_POLL: Duration = Duration::from_millis(5);
+/// The interval between attempts to log in to a server that is starting.
+const RESTART_POLL: Duration = Duration::from_millis(20);
 const OTHER_PRIMARY: &str = "another server was promoted";
 
 pub struct SessionMove {
     pub ctx: Rc<PoolContext>,
     pub old: Box<PooledServer>,
     pub target: Rc<str>,
-    /// Set once the new connection holds the session's locks, so that the switchover need not wait for this
-    /// session any longer.
+    /// Whether the target is the old connection's server, after a restart.
+    pub restarts: bool,
+    /// Set once the primary need not wait for this session any longer.
     pub is_prepared: Rc<Cell<bool>>,
+}
+
+/// A session that is ready for the old primary's shutdown.
+struct Departure {
+    /// The connection that holds the session's locks, unless the target must be restarted first.
+    new: Option<Box<PooledServer>>,
+    state: MovableState,
+    /// The old primary's last transaction snapshot.
+    snapshot: String,
 }
 
 impl SessionMove {
@@ -70,12 +86,20 @@ impl SessionMove {
             left = self.leave() => left?,
             () = until(&ctx, |routing| routing.term != term) => return Err(io::Error::other("the primary did not answer in time")),
         };
-        let Some((mut new, state, snapshot)) = left else { return Ok(None) };
+        let Some(Departure { mut new, state, snapshot }) = left else { return Ok(None) };
         let is_resumed = |routing: &Routing| routing.primary.is_some() && !routing.holding;
-        while_open(&mut new, until(&ctx, |routing| routing.term != term || is_resumed(routing))).await?;
+        let decided = until(&ctx, |routing| routing.term != term || is_resumed(routing));
+        match &mut new {
+            Some(new) => while_open(new, decided).await?,
+            None => decided.await,
+        }
         if ctx.routing.borrow().term == term {
             return Ok(None);
         }
+        let (mut new, snapshot) = match new {
+            Some(new) => (new, snapshot),
+            None => self.reconnect(&state).await?,
+        };
         if state.listens() {
             warm::wait_for_promotion(&mut new).await?;
             let encoding = self.old.backend.reported.get("client_encoding").map_or("UTF8", String::as_str);
@@ -84,16 +108,46 @@ impl SessionMove {
             let query = movable::nothing_committed_query(&snapshot);
             require(&mut new, &query, "a transaction committed while it was not listening").await?;
             new.query(&movable::mark_query(false)).await?;
+        } else if self.restarts {
+            warm::wait_for_promotion(&mut new).await?;
+            new.query(&movable::mark_query(false)).await?;
         }
         while_open(&mut new, until(&ctx, |routing| routing.primary.is_some())).await?;
         warm::wait_for_promotion(&mut new).await?;
         Ok(Some(new))
     }
 
-    /// Runs the steps that precede the primary's shutdown. Returns the new connection, the session's locks
-    /// and channels, and the old primary's last transaction snapshot.
-    async fn leave(&mut self) -> io::Result<Option<(Box<PooledServer>, MovableState, String)>> {
-        let Self { ctx, old, target, is_prepared } = self;
+    /// Takes the session's locks on the restarted server before its promotion. Also returns a snapshot from there,
+    /// because the commits of `pg_upgrade` follow the old one.
+    async fn reconnect(&self, state: &MovableState) -> io::Result<(Box<PooledServer>, String)> {
+        let invited = async {
+            loop {
+                if let Ok(mut new) = log_in(&self.ctx, &self.old.slot.pool, &self.target).await {
+                    while let Ok(rows) = new.query(&movable::is_awaited_query()).await {
+                        if movable::all_true(&rows) {
+                            return new;
+                        }
+                        sleep(LOGIN_POLL).await;
+                    }
+                }
+                sleep(RESTART_POLL).await;
+            }
+        };
+        let mut new = tokio::select! {
+            new = invited => new,
+            () = until(&self.ctx, |routing| routing.primary.is_some()) => {
+                return Err(io::Error::other("the restarted server did not wait for it"));
+            }
+        };
+        let snapshot = snapshot_of(&mut new).await?;
+        require(&mut new, &state.lock_query(), "another session took its lock, or it was too late").await?;
+        new.query(&movable::mark_query(true)).await?;
+        Ok((new, snapshot))
+    }
+
+    /// Runs the steps that precede the primary's shutdown. Returns `None` if the session stays.
+    async fn leave(&mut self) -> io::Result<Option<Departure>> {
+        let Self { ctx, old, target, restarts, is_prepared } = self;
         let rows = super::login_check::query(old, &MovableState::list_query()).await?;
         let Some(state) = rows.and_then(|rows| MovableState::from_rows(&rows)) else { return Ok(None) };
         let marked = super::login_check::query(old, &movable::mark_query(true)).await?;
@@ -102,20 +156,14 @@ impl SessionMove {
         }
         let counts = old.query(&state.count_query()).await?;
         let state = state.with_counts(&counts).ok_or(io::ErrorKind::InvalidData)?;
-        let (pool, generation) = (old.slot.pool.clone(), old.slot.pool.share.access.generation());
+        let pool = old.slot.pool.clone();
         let prepare = async {
-            while !ctx.may_log_in() {
-                sleep(LOGIN_POLL).await;
-            }
-            let login = ctx.log_in();
-            let mut new = warm::open_uncounted(ctx, &pool, target, generation)
-                .await
-                .map_err(|e| io::Error::other(e.message))?;
-            drop(login);
-            (new.notifications, new.backend.settings) = (Some(Vec::new()), encoding_only("UTF8"));
-            require(&mut new, &state.lock_query(), "a session on the target holds the same lock").await?;
-            if state.listens() {
-                new.query(&movable::mark_query(true)).await?;
+            let mut new = if *restarts { None } else { Some(log_in(ctx, &pool, target).await?) };
+            if let Some(new) = &mut new {
+                require(new, &state.lock_query(), "a session on the target holds the same lock").await?;
+                if state.listens() {
+                    new.query(&movable::mark_query(true)).await?;
+                }
             }
             is_prepared.set(true);
             until(ctx, |routing| routing.handover.as_ref().is_some_and(|handover| handover.quiesced)).await;
@@ -132,13 +180,13 @@ impl SessionMove {
             return old.query(&movable::mark_query(false)).await.map(|_| None);
         };
         // A reply also confirms that the session held its locks until the other clients had left the primary.
-        let snapshot = old.query(&movable::snapshot_query()).await?.into_iter().flatten().flatten().next();
+        let snapshot = snapshot_of(old).await?;
         // Send an empty query to collect pending notifications, which the server sends before it reads
         // another query.
         old.query("").await?;
         // Ignore errors, because the primary may shut down before it replies.
         let _ = old.query(&movable::mark_query(false)).await;
-        Ok(Some((new, state, snapshot.ok_or(io::ErrorKind::InvalidData)?)))
+        Ok(Some(Departure { new, state, snapshot }))
     }
 
     /// Transfers the old connection's pool slot, notifications and pin time to the new one.
@@ -153,6 +201,22 @@ impl SessionMove {
             (self.old.backend.term + 1, true, Some(LoadGuard::of(&new.load)));
         new
     }
+}
+
+async fn log_in(ctx: &Rc<PoolContext>, pool: &Rc<Pool>, target: &Rc<str>) -> io::Result<Box<PooledServer>> {
+    while !ctx.may_log_in() {
+        sleep(LOGIN_POLL).await;
+    }
+    let (_permit, generation) = (ctx.log_in(), pool.share.access.generation());
+    let opened = warm::open_uncounted(ctx, pool, target, generation).await;
+    let mut new = opened.map_err(|e| io::Error::other(e.message))?;
+    (new.notifications, new.backend.settings) = (Some(Vec::new()), encoding_only("UTF8"));
+    Ok(new)
+}
+
+async fn snapshot_of(server: &mut PooledServer) -> io::Result<String> {
+    let rows = server.query(&movable::snapshot_query()).await?;
+    Ok(rows.into_iter().flatten().flatten().next().ok_or(io::ErrorKind::InvalidData)?)
 }
 
 /// Waits until the routing table satisfies the predicate. Registers no waker, because every routing change
