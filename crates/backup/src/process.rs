@@ -1,12 +1,11 @@
-//! Starts child processes without the agent's priority, and limits their time.
+//! Runs child processes with a time limit.
 
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use os::RunAs;
 use postgres::command;
+pub(crate) use postgres::command::{background, shell};
 
 /// Timeout for a small repository request.
 pub(crate) const REQUEST_LIMIT: Duration = Duration::from_secs(20);
@@ -17,22 +16,6 @@ pub(crate) const TRANSFER_LIMIT: Duration = Duration::from_secs(600);
 pub(crate) const OUTAGE_LIMIT: Duration = Duration::from_secs(300);
 /// The maximum number of concurrent repository requests in one operation.
 pub(crate) const REQUESTS_MAX: usize = 16;
-
-/// A command with a niceness `nice` above the server's. A child would otherwise inherit the agent's priority
-/// and its protection from the OOM killer, which would then choose the member's server first.
-pub(crate) fn background(program: &Path, nice: i32, run_as: RunAs) -> Command {
-    let nice = nice + guard::cgroup::priority::server_nice();
-    let step = (nice - rustix::process::getpriority_process(None).unwrap_or(0)).max(0);
-    let script = format!("echo 500 2>/dev/null >/proc/self/oom_score_adj; exec nice -n {step} \"$@\"");
-    let mut command = shell(&script, run_as);
-    command.arg(program);
-    command
-}
-
-/// Arguments that the caller adds become `$1` and so on.
-pub(crate) fn shell(script: &str, run_as: RunAs) -> Command {
-    command::command(Path::new("/bin/sh"), &["-c", script, "sh"].map(String::from), run_as, Path::new("/"))
-}
 
 /// The standard output of `command`, or the reason for its failure.
 pub(crate) async fn output(command: Command, limit: Duration) -> Result<String, String> {

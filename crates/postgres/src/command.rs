@@ -53,6 +53,24 @@ pub fn command(program: &Path, args: &[String], run_as: RunAs, cwd: &Path) -> Co
     command
 }
 
+/// A command with a niceness `nice` above the server's. A child would otherwise inherit the agent's priority
+/// and its protection from the OOM killer, which would then choose the member's server first.
+#[must_use]
+pub fn background(program: &Path, nice: i32, run_as: RunAs) -> Command {
+    let nice = nice + guard::cgroup::priority::server_nice();
+    let step = (nice - rustix::process::getpriority_process(None).unwrap_or(0)).max(0);
+    let script = format!("echo 500 2>/dev/null >/proc/self/oom_score_adj; exec nice -n {step} \"$@\"");
+    let mut command = shell(&script, run_as);
+    command.arg(program);
+    command
+}
+
+/// Arguments that the caller adds become `$1` and so on.
+#[must_use]
+pub fn shell(script: &str, run_as: RunAs) -> Command {
+    command(Path::new("/bin/sh"), &["-c", script, "sh"].map(String::from), run_as, Path::new("/"))
+}
+
 /// Runs the command to completion; a failure includes its last lines of output. Dropping the future kills the
 /// process group, so that a canceled clone cannot keep writing. The program also dies with this process.
 pub async fn run(name: &'static str, command: Command) -> Result<Output> {

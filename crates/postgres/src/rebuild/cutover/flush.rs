@@ -17,16 +17,8 @@ const THREADS: usize = 16;
 
 /// Flushes `paths`, which are on the volumes of the data directory `pgdata`.
 pub(super) fn flush(pgdata: &Path, paths: &[PathBuf]) -> Result<()> {
-    if HostCapabilities::of(pgdata).has_reliable_syncfs && dirty_kb().is_some_and(|kb| kb <= DIRTY_KB_MAX) {
-        let spaces = tablespace_links(pgdata).into_iter().map(|(link, _)| link);
-        let volumes = spaces.chain([pgdata.join("pg_wal"), pgdata.to_owned()]);
-        return volumes.unique_by(|path| path.metadata().ok().map(|found| found.dev())).try_for_each(
-            |path| {
-                File::open(&path)
-                    .and_then(|dir| Ok(rustix::fs::syncfs(dir)?))
-                    .map_err(Error::file("fsync", &path))
-            },
-        );
+    if flush_volumes(pgdata)? {
+        return Ok(());
     }
     let sync = |path: &PathBuf| {
         File::open(path).and_then(|file| file.sync_all()).map_err(Error::file("fsync", path))
@@ -37,6 +29,21 @@ pub(super) fn flush(pgdata: &Path, paths: &[PathBuf]) -> Result<()> {
             shares.map(|share| scope.spawn(move || share.iter().try_for_each(sync))).collect();
         threads.into_iter().try_for_each(|thread| thread.join().expect("flushing does not panic"))
     })
+}
+
+/// Flushes the volumes of `pgdata` as a whole if that is quick and reports errors. Returns whether it did.
+pub(super) fn flush_volumes(pgdata: &Path) -> Result<bool> {
+    if !HostCapabilities::of(pgdata).has_reliable_syncfs || dirty_kb().is_none_or(|kb| kb > DIRTY_KB_MAX) {
+        return Ok(false);
+    }
+    let spaces = tablespace_links(pgdata).into_iter().map(|(link, _)| link);
+    let volumes = spaces.chain([pgdata.join("pg_wal"), pgdata.to_owned()]);
+    for path in volumes.unique_by(|path| path.metadata().ok().map(|found| found.dev())) {
+        File::open(&path)
+            .and_then(|dir| Ok(rustix::fs::syncfs(dir)?))
+            .map_err(Error::file("fsync", &path))?;
+    }
+    Ok(true)
 }
 
 fn dirty_kb() -> Option<u64> {

@@ -12,8 +12,9 @@ use std::path::{Component, Path, PathBuf};
 use cluster::epoch::ShutdownPoint;
 use os::durable;
 use serde::{Deserialize, Serialize};
+use wal::control_file::ControlFile;
 
-use super::flush::flush;
+use super::flush::{flush, flush_volumes};
 use super::workspace::{CATALOGS, CLEARED, COMPLETE, MANIFEST, NEW, Workspace, unusable};
 use crate::error::{Error, Result};
 use crate::layout::{major_of, remove_tree, tablespace_links, version_directory};
@@ -25,6 +26,8 @@ pub const CHUNK_BYTES: usize = 512 << 10;
 const FLUSH_BYTES: u64 = 64 << 20;
 /// A transfer leaves this much space, or 1/20 of a small volume, to the running server.
 const RESERVE_BYTES: u64 = 512 << 20;
+/// PostgreSQL extends a table by at most 4 MB at a time.
+const UNUSED_BYTES_MAX: u64 = 16 << 20;
 
 /// Paths relative to the data directory. A directory precedes its entries.
 type Manifest = Vec<(PathBuf, Entry)>;
@@ -105,13 +108,15 @@ impl Workspace {
 
     /// Like `mark_complete`, for the result of `pg_upgrade`.
     pub(super) fn mark_converted(&self) -> Result<ShutdownPoint> {
-        let manifest = self.owner.with_file_permissions(|| self.pack())?;
+        let manifest = self.while_flushing(|| self.pack())?;
         self.complete(manifest, None)
     }
 
     /// Stages the upgraded database `base` from the received manifest and catalogs, and the local data files.
     pub(super) fn link_upgraded(&self, base: &ShutdownPoint) -> Result<()> {
-        let manifest = self.owner.with_file_permissions(|| self.unpack())?;
+        let manifest = self.while_flushing(|| self.unpack())?;
+        let has_checksums = ControlFile::read(&self.pgdata())?.checksum_version != 0;
+        check_checksums(&self.dir.pgdata(), has_checksums)?;
         self.check_tablespaces()?;
         self.complete(manifest, Some(base)).map(drop)
     }
@@ -128,7 +133,11 @@ impl Workspace {
 
     /// Writes the manifest and the catalogs. Unlike the staged files, they do not change when the server starts.
     pub(super) fn pack(&self) -> Result<Manifest> {
-        let old = walk(&self.dir.pgdata())?.into_iter().filter(|(_, found)| found.is_file());
+        let live = self.dir.pgdata();
+        let is_replicated = |(path, found): &(PathBuf, Metadata)| {
+            found.is_file() && !is_unused_segment(&live.join(path), found)
+        };
+        let old = walk(&live)?.into_iter().filter(is_replicated);
         let manifest =
             self.describe(&old.map(|(path, found)| ((found.dev(), found.ino()), path)).collect())?;
         let (pgdata, packed) = (self.pgdata(), self.root.join(CATALOGS));
@@ -246,7 +255,7 @@ impl Workspace {
     fn examine(&self, expected: Option<&ShutdownPoint>) -> Result<ShutdownPoint> {
         let pgdata = self.pgdata();
         let wal = wal::clean_shutdown(&pgdata)?.ok_or_else(|| unusable("it was not shut down cleanly"))?.wal;
-        let sysid = wal::control_file::ControlFile::read(&pgdata)?.sysid;
+        let sysid = ControlFile::read(&pgdata)?.sysid;
         let point = ShutdownPoint { sysid, lineage: wal.lineage, end: wal.end };
         if expected.is_some_and(|expected| *expected != point) {
             return Err(unusable("it differs from the primary's"));
@@ -260,6 +269,15 @@ impl Workspace {
         })
     }
 
+    /// Runs `work` while the files that exist already are flushed, which shortens the final flush.
+    fn while_flushing(&self, work: impl FnOnce() -> Result<Manifest>) -> Result<Manifest> {
+        std::thread::scope(|scope| {
+            let flushed = scope.spawn(|| flush_volumes(&self.dir.pgdata()));
+            let manifest = self.owner.with_file_permissions(work);
+            flushed.join().expect("flushing does not panic").and(manifest)
+        })
+    }
+
     fn flush_entries(&self, manifest: Manifest) -> Result<()> {
         let pgdata = self.pgdata();
         let written = manifest.into_iter().filter(|(_, entry)| !matches!(entry, Entry::Link(_)));
@@ -269,6 +287,15 @@ impl Workspace {
             .filter(|path| path.exists());
         flush(&pgdata, &written.map(|(path, _)| pgdata.join(path)).chain(own).collect::<Vec<_>>())
     }
+}
+
+/// A standby's pages come under the primary's control file, so they must have checksums if the primary's have.
+pub(crate) fn check_checksums(pgdata: &Path, are_required: bool) -> Result<()> {
+    if !are_required || ControlFile::read(pgdata)?.checksum_version != 0 {
+        return Ok(());
+    }
+    let why = "the primary has data checksums, but this member has none. Re-clone it with 'tanist reinit'";
+    Err(Error::Cutover { code: "TAN1104", why: why.into() })
 }
 
 /// Lists the database's files and directories in `pgdata`, including the WAL and the tablespaces.
@@ -323,6 +350,13 @@ fn may_be_absent(path: &Path) -> bool {
     let name = name_of(path);
     let relation = name.split(['_', '.']).next().unwrap_or_default();
     name.contains("_fsm") || name.contains("_vm") || path.with_file_name(format!("{relation}_init")).exists()
+}
+
+/// Whether this is a table's last segment and holds only zeros. Extending a table writes no WAL, so a standby may
+/// lack such a file, and receives it with the catalogs.
+fn is_unused_segment(path: &Path, found: &Metadata) -> bool {
+    let is_zero = |file| io::BufReader::new(file).bytes().all(|byte| matches!(byte, Ok(0)));
+    path.extension().is_some() && found.len() <= UNUSED_BYTES_MAX && File::open(path).is_ok_and(is_zero)
 }
 
 /// Refuses a path from another host that could lead out of its directory.

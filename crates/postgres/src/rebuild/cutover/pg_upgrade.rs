@@ -11,13 +11,15 @@ use wal::control_file::ControlFile;
 use super::private_server::{PrivateServer, PrivateSockets, isolation};
 use crate::blocking::off_loop;
 use crate::command::watchdog::{STALL_LIMIT, Watchdog};
-use crate::command::{command, watched};
+use crate::command::{background, watched};
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::programs::Programs;
 use crate::rebuild::volumes::{entries, name_of};
 
 const JOBS_MAX: usize = 8;
+const OLD_OPTIONS: &str = "TANIST_OLD_OPTIONS";
+const NEW_OPTIONS: &str = "TANIST_NEW_OPTIONS";
 /// No server starts with this setting.
 const UNKNOWN_SETTING: &str = "tanist_check_only";
 /// How many lines of the output, and how many of the report files, are quoted in an error.
@@ -42,8 +44,8 @@ impl PgUpgrade<'_> {
     /// Dropping the future ends the program and its servers. The new files are not flushed.
     pub async fn run(&self, pg: &Instance) -> Result<()> {
         let (sockets, owner) = (PrivateSockets::create(pg)?, pg.site.run_as);
-        let mut program =
-            command(&self.new.path("pg_upgrade"), &self.arguments(pg, &sockets)?, owner, self.work);
+        let mut program = background(&self.new.path("pg_upgrade"), 0, owner);
+        program.args(self.arguments(pg, &sockets)).current_dir(self.work).envs(self.server_options()?);
         program.env("PGOPTIONS", SESSION_OPTIONS).env("PGCTLTIMEOUT", STALL_LIMIT.as_secs().to_string());
         // The lines after the last successful step.
         let complaint = Mutex::new(Vec::new());
@@ -71,8 +73,10 @@ impl PgUpgrade<'_> {
         Err(Error::Cutover { code: "TAN1103", why })
     }
 
-    fn arguments(&self, pg: &Instance, sockets: &PrivateSockets) -> Result<Vec<String>> {
-        let (mut old, mut new) = (isolation(self.old, self.old_data), isolation(self.new, self.new_data));
+    /// The options of the two servers, as environment variables for the shell that `pg_ctl` runs. Releases of
+    /// `pg_ctl` from before November 2021 cut their command off after 1,024 bytes.
+    fn server_options(&self) -> Result<[(&'static str, String); 2]> {
+        let (mut old, mut new) = (isolation(self.old), isolation(self.new));
         // A higher limit that waits for a restart would enter the WAL, and stop the standbys after a rollback.
         let limits = ControlFile::read(self.old_data)?.limits;
         old.extend([
@@ -84,8 +88,15 @@ impl PgUpgrade<'_> {
         // If the live server has just stopped, a check would start it writable.
         old.extend(self.live_check.then(|| format!("{UNKNOWN_SETTING}=on")));
         new.push("archive_mode=off".into());
-        let options = |all: Vec<String>| {
-            all.into_iter().chain(sockets.trust()).map(|one| format!("-c '{one}'")).join(" ")
+        let join = |all: Vec<String>| all.iter().map(|one| format!("--{one}")).join(" ");
+        Ok([(OLD_OPTIONS, join(old)), (NEW_OPTIONS, join(new))])
+    }
+
+    fn arguments(&self, pg: &Instance, sockets: &PrivateSockets) -> Vec<String> {
+        // Paths may contain spaces, so they stay in the command. The backslash is for the shell of `pg_upgrade`.
+        let options = |variable: &str, pgdata: &Path| {
+            let paths = sockets.trust().into_iter().chain([format!("data_directory={}", pgdata.display())]);
+            format!("\\${variable} {}", paths.map(|one| format!("-c '{one}'")).join(" "))
         };
         let jobs = std::thread::available_parallelism().map_or(1, usize::from).min(JOBS_MAX);
         let mut args = vec![
@@ -96,15 +107,15 @@ impl PgUpgrade<'_> {
             format!("--old-bindir={}", self.old.bin_dir().display()),
             format!("--old-datadir={}", self.old_data.display()),
             format!("--old-port={}", if self.live_check { pg.port() } else { PrivateServer::PORT }),
-            format!("--old-options={}", options(old)),
+            format!("--old-options={}", options(OLD_OPTIONS, self.old_data)),
             format!("--new-bindir={}", self.new.bin_dir().display()),
             format!("--new-datadir={}", self.new_data.display()),
             format!("--new-port={}", PrivateServer::PORT),
-            format!("--new-options={}", options(new)),
+            format!("--new-options={}", options(NEW_OPTIONS, self.new_data)),
         ];
         args.extend(self.live_check.then(|| "--check".into()));
         args.extend(self.new.differences.upgrade_without_sync.then(|| "--no-sync".into()));
-        Ok(args)
+        args
     }
 }
 

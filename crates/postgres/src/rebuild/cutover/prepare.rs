@@ -40,9 +40,7 @@ pub async fn prepare_upgrade(pg: &Instance, workspace: &Workspace, new: &Program
         })
         .await;
     }
-    off_loop(move || same.create()).await?;
-    // This shortens the standby's shutdown.
-    pg.checkpoint().await
+    off_loop(move || same.create()).await
 }
 
 /// Starts and stops the result of `initdb_like` with the member's own certificates and authentication rules.

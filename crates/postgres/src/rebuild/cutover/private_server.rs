@@ -13,7 +13,7 @@ use os::durable;
 use tokio::process::Child;
 use tokio::time::{sleep, timeout};
 
-use crate::command::command;
+use crate::command::{background, command};
 use crate::error::{Error, Result};
 use crate::instance::{Instance, POLL};
 use crate::layout::remove_tree;
@@ -82,13 +82,10 @@ impl PrivateSockets {
     }
 }
 
-/// The settings, as `name=value`, that isolate a server in `pgdata`.
-pub(super) fn isolation(programs: &Programs, pgdata: &Path) -> Vec<String> {
+/// The settings, as `name=value`, that isolate a server. None contains a space.
+pub(super) fn isolation(programs: &Programs) -> Vec<String> {
     let known = ISOLATION.iter().filter(|(since, _)| programs.version.major() >= *since);
-    known
-        .map(|(_, setting)| setting.to_string())
-        .chain([format!("data_directory={}", pgdata.display())])
-        .collect()
+    known.map(|(_, setting)| setting.to_string()).collect()
 }
 
 /// A server on a temporary data directory. It does not flush its files, and ends when this value is dropped.
@@ -133,9 +130,17 @@ impl PrivateServer {
     ) -> Result<Self> {
         let (owner, log, program) = (pg.site.run_as, sockets.dir.join("log"), programs.path("postgres"));
         let log = owner.with_file_permissions(|| File::create(&log)).map_err(Error::file("create", &log))?;
-        let mut server = command(&program, args, owner, pgdata);
-        server.arg("-D").arg(pgdata).arg("-k").arg(&sockets.dir).arg(format!("--port={}", Self::PORT));
-        server.args(isolation(programs, pgdata).iter().map(|setting| format!("--{setting}")));
+        let mut server = background(&program, 0, owner);
+        server
+            .current_dir(pgdata)
+            .args(args)
+            .arg("-D")
+            .arg(pgdata)
+            .arg("-k")
+            .arg(&sockets.dir)
+            .arg(format!("--port={}", Self::PORT));
+        server.args(isolation(programs).iter().map(|setting| format!("--{setting}")));
+        server.arg(format!("--data_directory={}", pgdata.display()));
         server.args(["--fsync=off", "--archive_mode=off"]).process_group(0).stdout(Stdio::null()).stderr(log);
         let postmaster = tokio::process::Command::from(server).kill_on_drop(true).spawn();
         let postmaster = postmaster.map_err(Error::file("run", program))?;

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use cluster::epoch::ShutdownPoint;
 use os::RunAs;
 
-use super::workspace::{CATALOGS, COMPLETE, MANIFEST, Workspace};
+use super::workspace::{CATALOGS, COMPLETE, MANIFEST, OLD, Workspace};
 use crate::error::Error;
 use crate::layout::{NodeDir, WORKSPACES};
 
 const TABLES: [(&str, &str); 2] =
     [("base/5/100", "base/5/200"), ("pg_tblspc/9/PG_15_1/5/101", "pg_tblspc/9/PG_18_1/5/201")];
+const UNUSED_SEGMENT: &str = "\0\0\0\0";
 
 fn write(path: PathBuf, text: &str) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -52,6 +53,9 @@ fn standby(top: &Path) -> Workspace {
         fs::create_dir_all(new.join(to).parent().unwrap()).unwrap();
         fs::hard_link(source.dir.conf(from), new.join(to)).unwrap();
     }
+    // Only the source has this segment, which no WAL record has touched.
+    write(source.dir.conf("base/5/100.1"), UNUSED_SEGMENT);
+    fs::hard_link(source.dir.conf("base/5/100.1"), new.join("base/5/200.1")).unwrap();
     source.pack().unwrap();
     mark_complete(&source);
     for file in [MANIFEST, CATALOGS].map(Path::new) {
@@ -84,13 +88,14 @@ fn interrupted_installation_resumes_and_keeps_own_tables_and_configuration() {
         assert!(!standby.dir.conf("PG_VERSION").exists(), "{obstacle}");
         fs::remove_dir_all(dir.join(&obstacle)).unwrap();
         (0..2).for_each(|_| standby.install().unwrap());
-        assert!(standby.is_installed() && standby.old_bytes() > 0);
+        assert!(standby.is_installed() && standby.root.join(OLD).join(TABLES[0].0).exists());
         standby.discard().unwrap();
         assert_eq!(["PG_VERSION", "global/pg_control", "pg_wal/00000003.history"].map(read), ["18"; 3]);
         assert_eq!(
             [TABLES[0].1, TABLES[1].1, "postgresql.conf", "pg_wal/tanist.stamp"].map(read),
             ["standby"; 4]
         );
+        assert_eq!(read("base/5/200.1"), UNUSED_SEGMENT);
         let gone = [TABLES[0].0, TABLES[1].0, "pg_wal/00000002.history", "pg_replslot/cdc"];
         assert!(gone.iter().all(|file| !standby.dir.conf(file).exists()), "{obstacle}");
         assert!(["", "wal", "space"].iter().all(|volume| !dir.join(volume).join(WORKSPACES).exists()));

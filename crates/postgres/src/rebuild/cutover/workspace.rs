@@ -12,7 +12,7 @@
 //! Base backups omit the outer name, and `pg_rewind` the inner one.
 
 use std::fs;
-use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use cluster::epoch::ShutdownPoint;
@@ -113,12 +113,6 @@ impl Workspace {
     #[must_use]
     pub fn is_installed(&self) -> bool {
         self.root.join(CLEARED).exists() && !self.pgdata().join("PG_VERSION").exists()
-    }
-
-    /// The space that removing the replaced files would free.
-    #[must_use]
-    pub fn old_bytes(&self) -> u64 {
-        self.parts().iter().chain([&self.root]).map(|part| unshared_bytes(&part.join(OLD))).sum()
     }
 
     /// Removes the staged and the replaced files.
@@ -230,14 +224,4 @@ fn home(dir: &NodeDir) -> PathBuf {
 
 fn root_on(volume: &Path, id: u64) -> PathBuf {
     volume.join(WORKSPACES).join(format!("{PREFIX}{id}"))
-}
-
-fn unshared_bytes(path: &Path) -> u64 {
-    match path.symlink_metadata() {
-        Ok(found) if found.is_dir() => {
-            entries(path).iter().flatten().map(|entry| unshared_bytes(entry)).sum()
-        }
-        Ok(found) if found.nlink() == 1 => found.len(),
-        Ok(_) | Err(_) => 0,
-    }
 }

@@ -1,13 +1,13 @@
 //! Runs PostgreSQL's client programs as a superuser, against the member's server or a private one.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use os::RunAs;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use crate::command::{self, command};
+use crate::command::{self, background};
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::programs::Programs;
@@ -63,7 +63,7 @@ impl Client {
         args: &[&str],
         limit: Duration,
     ) -> Result<Vec<u8>> {
-        let mut client = command(&self.bin_dir.join(program), &[], self.run_as, Path::new("/"));
+        let mut client = background(&self.bin_dir.join(program), 0, self.run_as);
         // As an argument, the name of a database could be taken for a connection string.
         client.args(args).arg("--no-password").env("PGDATABASE", database).env("PGUSER", &self.user);
         client.env("PGHOST", &self.sockets).env("PGPORT", self.port.to_string());

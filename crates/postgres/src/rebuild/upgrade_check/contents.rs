@@ -22,6 +22,7 @@ const SERVER: &str = "SELECT
     ARRAY(SELECT gid FROM pg_prepared_xacts) AS prepared_transactions,
     ARRAY(SELECT rolname FROM pg_roles WHERE rolname ~ '^tanist_link_' AND rolcanlogin) AS link_roles,
     current_setting('archive_mode') <> 'off' AS archives,
+    current_setting('data_checksums')::bool AS checksums,
     (SELECT json_object_agg(name, default_version) FROM pg_available_extensions) AS default_versions";
 
 /// OIDs from 16384 on belong to objects that were created after `initdb`. `datlocprovider` is new in PostgreSQL 15.
@@ -52,6 +53,7 @@ pub struct Survey {
     /// The roles that were created for standby clusters.
     pub link_roles: Vec<String>,
     pub archives: bool,
+    pub checksums: bool,
     /// The extensions that the running version offers.
     pub default_versions: BTreeMap<String, String>,
     /// The size of the transaction status files.
@@ -81,6 +83,7 @@ pub struct Needs {
     pub libraries: BTreeSet<String>,
     /// Whether an index or a partition key depends on the sort order of ICU.
     pub icu: bool,
+    pub checksums: bool,
     /// The size of the files that cannot be linked, by tablespace OID. The key "" is the data directory.
     pub bytes: BTreeMap<String, u64>,
 }
@@ -88,7 +91,8 @@ pub struct Needs {
 impl Survey {
     #[must_use]
     pub fn needs(&self) -> Needs {
-        let mut needs = Needs { bytes: [(String::new(), self.copied_bytes)].into(), ..Needs::default() };
+        let bytes = [(String::new(), self.copied_bytes)].into();
+        let mut needs = Needs { bytes, checksums: self.checksums, ..Needs::default() };
         for database in &self.databases {
             needs.extensions.extend(database.extensions.keys().cloned());
             needs.libraries.extend(database.libraries.iter().cloned());

@@ -14,7 +14,7 @@ use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::layout::STAGING;
 use crate::quote::literal;
-use crate::rebuild::cutover::{PrivateServer, initdb_like, try_start};
+use crate::rebuild::cutover::{PrivateServer, check_checksums, initdb_like, try_start};
 use crate::rebuild::space::{self, ClonePart};
 use crate::sql::DATABASE;
 
@@ -84,6 +84,7 @@ pub async fn check_host(pg: &Instance, plan: &UpgradePlan, needs: &Needs) -> Res
         let why = format!("{} does not exist. Install the package that contains it", path.display());
         return Err(Error::Cutover { code: "TAN1100", why });
     }
+    check_checksums(&pg.site.dir.pgdata(), needs.checksums)?;
     let old: Installation = Client::of_member(pg).await?.row(DATABASE, INSTALLATION).await?;
     let scratch = Scratch::create(pg).await?;
     check_space(pg, needs).await?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use cluster::CodedError;
 
 use super::client::Client;
+use super::contents::survey;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::quote::identifier;
@@ -20,21 +21,13 @@ const UPDATE_LIMIT: Duration = Duration::from_secs(3600);
 
 /// Analyzes all databases. Tables without statistics get rough ones first.
 pub async fn analyze(pg: &Instance) -> Result<()> {
-    let passes: &[&[&str]] = if pg.site.programs.version.major() >= KEEPS_STATISTICS_SINCE {
-        // The second pass restores the row counts on which autovacuum depends.
-        &[&["--analyze-in-stages", "--missing-stats-only"], &["--analyze-only"]]
-    } else {
-        &[&["--analyze-in-stages"]]
-    };
-    let (mut done, mut failures) = (0, 0);
-    while let Some(pass) = passes.get(done) {
-        match vacuumdb(pg, pass).await {
-            Ok(()) => done += 1,
-            Err(_) if failures + 1 < ANALYZE_ATTEMPTS => failures += 1,
-            Err(why) => return Err(failed("collect statistics", &why, "Run ANALYZE in each database")),
+    let mut analyzed = analyze_once(pg).await;
+    for _ in 1..ANALYZE_ATTEMPTS {
+        if analyzed.is_err() {
+            analyzed = analyze_once(pg).await;
         }
     }
-    Ok(())
+    analyzed.map_err(|why| failed("collect statistics", &why, "Run ANALYZE in each database"))
 }
 
 /// Updates an extension to its default version. It gives up instead of making clients queue behind its locks.
@@ -45,6 +38,17 @@ pub async fn update_extension(pg: &Instance, database: &str, name: &str) -> Resu
     let task = format!("update extension {name} in database {database}");
     let updated = client.psql(database, &["-c", &statement], UPDATE_LIMIT).await;
     updated.map(drop).map_err(|why| failed(&task, &why, "Correct the cause and repeat the command"))
+}
+
+async fn analyze_once(pg: &Instance) -> Result<()> {
+    if pg.site.programs.version.major() >= KEEPS_STATISTICS_SINCE {
+        vacuumdb(pg, &["--analyze-in-stages", "--missing-stats-only"]).await?;
+    } else if survey(pg).await?.databases.iter().all(|database| database.analyzed_columns == 0) {
+        // A repetition skips the stages, which would replace complete statistics with rough ones.
+        return vacuumdb(pg, &["--analyze-in-stages"]).await;
+    }
+    // This also restores the row counts on which autovacuum depends.
+    vacuumdb(pg, &["--analyze-only"]).await
 }
 
 async fn vacuumdb(pg: &Instance, options: &[&str]) -> Result<()> {
