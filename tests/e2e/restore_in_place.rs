@@ -270,17 +270,14 @@ fn soak_backup_from_before_an_upgrade_stays_restorable() {
             (found.backups.len(), found.broken_chain, &found.earlier_backups[0].label),
             (1, None, &old)
         );
-        // The new version begins two segments after the last complete one of the old version.
-        let last = |id: &str| {
-            stdout(
-                limited("find")
-                    .arg(&repository.address)
-                    .args(["-path", id, "-type", "f", "-printf", "%f\\n"]),
-            )
+        // The old version's archive reaches up to the segment of its shutdown checkpoint.
+        let find = |dir: &Path, pattern: &str| {
+            stdout(limited("find").arg(dir).args(["-path", pattern, "-type", "f"]))
         };
-        let number = |name: &str| u32::from_str_radix(&name[16..24], 16).unwrap();
-        let end = last("*/archive/*-1/0*/*").lines().map(number).max().unwrap();
-        assert_eq!(last("*/archive/*-2/0*/*").lines().map(number).min(), Some(end + 2));
+        let control = find(&cluster.stage.plan.node_dir(&primary), "*/old/global/pg_control.old");
+        let control = wal::control_file::ControlFile::parse(&fs::read(control).unwrap()).unwrap();
+        let last = control.checkpoint.0 / u64::from(control.segment_bytes) - 1;
+        assert_ne!(find(repository.address.as_ref(), &format!("*/archive/*-1/0*/*{last:016X}-*")), "");
         assert_eq!(
             fs::read_dir(cluster.stage.plan.node_dir(&primary).join("archive-backlog")).unwrap().count(),
             0

@@ -61,6 +61,14 @@ pub(crate) async fn keep_remaining(local: &LocalServer, state: &ClusterState) ->
         (local.archiver.unarchived_segments()?, local.archiver.backlog_dir(), local.site().run_as);
     off_loop(move || {
         durable::make_dir(&dir, 0o700, owner)?;
+        let bytes = files.iter().filter_map(|file| file.metadata().ok()).map(|found| found.len()).sum();
+        if bytes > 0 && !postgres::has_room(&dir, bytes) {
+            let why = format!(
+                "{} has no room for the unarchived WAL. Let the archiver catch up, or free up space",
+                dir.display()
+            );
+            return Err(postgres::Error::Cutover { code: "TAN1124", why });
+        }
         for file in files {
             let (partial, name) = (dir.join("partial"), file.file_name().unwrap_or_default());
             let copy = || {

@@ -255,10 +255,10 @@ impl BackupService {
         let remove = |file: &Path, pushed: backup::Result<()>| -> backup::Result<()> {
             match pushed {
                 Err(why) if former().any(|sysid| why.refuses_wal_of(sysid)) => {
-                    tracing::warn!(
-                        ?file,
-                        "discarding WAL from before the upgrade, which the repository no longer accepts"
-                    );
+                    // It holds the last commits of the old version. `kept_segments` ignores the longer name.
+                    let kept = file.with_extension("refused");
+                    tracing::warn!(?kept, "the repository no longer accepts WAL from before the upgrade");
+                    return Ok(std::fs::rename(file, kept).map_err(os::Error::file("rename", file))?);
                 }
                 other => other?,
             }

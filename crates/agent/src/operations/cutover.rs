@@ -41,6 +41,8 @@ enum Job {
         id: u64,
         me: MemberId,
     },
+    /// Writes a partner's dirty buffers before the pause, which would otherwise wait for its shutdown.
+    Flush,
     Finish {
         id: u64,
         term: Term,
@@ -66,6 +68,11 @@ impl Job {
                 if cutover.plan.includes(&me) && !cutover.ready.contains(&me) =>
             {
                 Self::Prepare { id: running.id, me }
+            }
+            (Step::Stop, Some(cutover), Some(me))
+                if cutover.plan.purpose.is_upgrade() && cutover.plan.partners.contains(&me) =>
+            {
+                Self::Flush
             }
             (Step::Finish, ..) if is_primary => Self::Finish { id: running.id, term: state.leadership.term },
             _ => Self::Idle,
@@ -169,6 +176,11 @@ async fn perform(dispatcher: &Dispatcher, job: &Job) {
         (Job::Prepare { id, me }, Some(cutover), _) => {
             submit(dispatcher, *id, prepare(dispatcher, cutover, me).await).await
         }
+        // A standby ignores the request until it has replayed another of the primary's checkpoints.
+        (Job::Flush, ..) => loop {
+            let _ = dispatcher.local.pg.checkpoint().await;
+            sleep(RETRY_INTERVAL).await;
+        },
         (Job::Finish { id, .. }, _, Some(epoch)) => {
             submit(dispatcher, *id, finish(dispatcher, epoch).await).await
         }
@@ -210,7 +222,8 @@ async fn finish(dispatcher: &Dispatcher, epoch: &Epoch) -> CutoverUpdate {
         let mut members =
             now.state.members.iter().filter(|(node, _)| now.forecast_input().alive(node).is_some());
         now.state.leadership.term >= epoch.term
-            && members.all(|(_, member)| member.state != MemberState::Clone)
+            // A delayed standby may not connect until its delay has passed.
+            && members.all(|(_, member)| member.state != MemberState::Clone || member.tags.delay_s > 0)
     };
     dispatcher.certificates.shared.wait_for(STANDBYS_LIMIT, have_followed).await;
     CutoverUpdate::Finished { problem: finished.err() }

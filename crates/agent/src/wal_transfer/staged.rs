@@ -111,22 +111,24 @@ impl Transfer {
 
     /// Copies one file of the workspace, and returns its size.
     async fn fetch(&mut self, path: &Path) -> Result<u64> {
-        let mut offset = 0;
+        let (cutover, mut offset) = (self.workspace.id(), 0);
+        let request = |offset| ChunkRequest { cutover, path: path.to_owned(), offset };
+        let (mut began, mut chunk) = (Instant::now(), self.ask(&request(0)).await?);
         loop {
-            let began = Instant::now();
-            let chunk = self
-                .ask(&ChunkRequest { cutover: self.workspace.id(), path: path.to_owned(), offset })
-                .await?;
             let (workspace, path, bytes) = (self.workspace.clone(), path.to_owned(), chunk.len() as u64);
-            off_loop(move || workspace.write_chunk(&path, offset, &chunk)).await?;
+            let written = off_loop(move || workspace.write_chunk(&path, offset, &chunk));
             offset += bytes;
             // The timer is too coarse for small files, whose round trips limit the rate anyway.
             if let Some(ms @ 1..) = (bytes * 1000).checked_div(u64::from(self.rate_mb) << 20) {
                 sleep_until(began + Duration::from_millis(ms)).await;
             }
             if bytes < CHUNK_BYTES as u64 {
-                return Ok(offset);
+                return written.await.map(|()| offset);
             }
+            began = Instant::now();
+            let next = request(offset);
+            let (written, asked) = tokio::join!(written, self.ask(&next));
+            chunk = written.and(asked)?;
         }
     }
 

@@ -80,6 +80,11 @@ pub(super) fn warnings(survey: &Survey, plan: &UpgradePlan, snapshot: &Snapshot)
                 .chain(&survey.other_physical_slots),
         )
         .map(|names| format!("the replication slots {names} will be lost")),
+        list(&survey.logical_slots).filter(|_| plan.from >= KEEPS_REPLICATION_SINCE).map(|names| {
+            format!(
+                "until the standbys have synchronized the logical slots {names} again, a failover loses them"
+            )
+        }),
         list(&survey.link_roles)
             .map(|names| format!("the standby clusters that log in as {names} will stop following")),
         (survey.archives && !snapshot.state.settings.backup.is_enabled()).then(|| {
