@@ -12,6 +12,8 @@ use itertools::Itertools as _;
 use crate::globals::Globals;
 use crate::output::{self, print_done};
 
+/// The shortest time between two lines about the same step.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long `follow` tolerates agents that do not answer, as during a restart.
 pub(super) const OUTAGE_LIMIT: Duration = Duration::from_secs(60);
@@ -107,6 +109,7 @@ async fn list_since(revision: u64, globals: &Globals) -> Result<OperationList> {
 async fn follow(kind: OperationKind, id: Option<u64>, globals: &Globals) -> Result<OperationStatus> {
     let mut newest = if let Some(id) = id { list_since(id, globals).await? } else { list(globals).await? };
     let mut shown: Option<OperationStatus> = None;
+    let mut printed = (String::new(), Instant::now());
     loop {
         let Some(mut operation) = newest.operations.into_iter().find(|operation| operation.kind == kind)
         else {
@@ -125,7 +128,12 @@ async fn follow(kind: OperationKind, id: Option<u64>, globals: &Globals) -> Resu
         match operation.outcome {
             Some(Outcome::Completed) => return Ok(operation),
             Some(_) => bail!("TAN0134: {line}. See 'tanist history'"),
-            None if shown.as_ref() != Some(&operation) => globals.print_text(&line),
+            None if same_step.is_none()
+                || (line != printed.0 && printed.1.elapsed() >= PROGRESS_INTERVAL) =>
+            {
+                globals.print_text(&line);
+                printed = (line, Instant::now());
+            }
             None => {}
         }
         shown = Some(operation);
