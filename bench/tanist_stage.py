@@ -58,10 +58,10 @@ class TanistStage:
             raise RuntimeError(f"{' '.join(command)}: {done.stderr.strip() or done.stdout.strip()}")
         return json.loads(done.stdout)
 
-    def ask(self, *arguments):
+    def ask(self, *arguments, limit=ANSWER_SECONDS):
         """A verb of the command line, asked of every agent."""
         api = ",".join(self.document["api"])
-        return self._json("--api", api, "--token-file", self.document["token_file"], *arguments)
+        return self._json("--api", api, "--token-file", self.document["token_file"], *arguments, limit=limit)
 
     def node(self, name):
         """The node's part of the playground's document, as it is now."""
