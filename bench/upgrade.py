@@ -30,6 +30,7 @@ from failover import WRITES_SECONDS, read_back, wait_until_healthy
 from machine import machine, say
 from probe import TABLE, Probe, answer, longest_gap
 from processes import NotInTime, wait_until
+from psycopg2.extensions import make_dsn
 from steps import STAMP
 from tanist_stage import TanistStage
 from upgrade_floor import PARTNER, PRIMARY, UpgradeFloor
@@ -78,7 +79,7 @@ class Result:
 
 def fill(stage: Any, case: Case) -> None:
     """Creates tables with a key, a sequence, a TOAST table and statistics, and lets all servers come to rest."""
-    dsn = wait_until_healthy(stage)
+    dsn = make_dsn(wait_until_healthy(stage), options="-c synchronous_commit=off")
     answer(dsn, TABLE)
     statements = [f"create table t{number} (id bigserial primary key, amount int, note text); "
                   f"insert into t{number} (amount, note) select n, repeat(md5(n::text), 3) "
@@ -118,9 +119,10 @@ def with_tanist(setup: Setup, case: Case) -> Result:
         fill(stage, case)
         with writing(Probe(stage.dsn, RUN)) as probe:
             began = time.monotonic()
-            # The command begins with the dry run, and reports its estimate.
+            # The command begins with the dry run, and reports its estimate. On a slow machine, that can exceed what
+            # the proxy's hold time allows; any client errors that follow are counted.
             report = stage.ask("upgrade", "--to", str(NEW_MAJOR), "--pg-bin", str(setup.new_bin), "--yes",
-                               limit=UPGRADE_SECONDS)
+                               "--accept-pause", limit=UPGRADE_SECONDS)
             wait_until_healthy(stage)
             time.sleep(MARGIN_SECONDS)
             pause = longest_gap(probe.acks, began, time.monotonic())
