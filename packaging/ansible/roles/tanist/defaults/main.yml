@@ -12,8 +12,9 @@ tanist_backup_credentials: ""
 
 tanist_package: tanist
 tanist_package_file: ""
-tanist_postgresql_version: "{{ _tanist_majors | first | default('') }}"
+tanist_postgresql_version: "{{ _tanist_majors | max | default('') }}"
 tanist_postgresql_packages: "{{ [_tanist_apt_postgresql] if ansible_facts.pkg_mgr == 'apt' else ['postgresql-server'] }}"
+tanist_upgrade_flags: ""
 tanist_backup_packages: [pgbackrest]
 
 tanist_allow_downtime: false

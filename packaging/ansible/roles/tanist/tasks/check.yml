@@ -95,6 +95,27 @@
   register: _tanist_pg_version
   failed_when: false
 
+- name: Check that the major version is not lower than the cluster's
+  ansible.builtin.assert:
+    that: tanist_postgresql_version | int > _tanist_majors | max
+    fail_msg: >-
+      The cluster runs PostgreSQL {{ _tanist_majors | max }}, and cannot return to {{ tanist_postgresql_version }}.
+      Nothing was changed; correct tanist_postgresql_version.
+    quiet: true
+  when: _tanist_changes_major
+
+# A new host would get only the new version, and so could not join.
+- name: Check that a major upgrade is intended
+  ansible.builtin.assert:
+    that:
+      - tanist_upgrade_flags.split() | intersect(['--dry-run', '--yes']) | length > 0
+      - _tanist_has_state
+    fail_msg: >-
+      The cluster runs PostgreSQL {{ _tanist_majors | max }}, and an upgrade to {{ tanist_postgresql_version }} cannot be
+      undone. Nothing was changed; set tanist_upgrade_flags to --dry-run or --yes, in a run that adds no host.
+    quiet: true
+  when: _tanist_changes_major
+
 - name: Read the state of the service
   ansible.builtin.systemd:
     name: tanist

@@ -45,6 +45,13 @@
       ansible.builtin.include_tasks: start.yml
       when: not _tanist_is_running
 
+    - name: Install the next major version on running members
+      ansible.builtin.include_tasks: postgresql.yml
+      when:
+        - _tanist_is_running
+        - tanist_config.kind | default('data') == 'data'
+        - tanist_postgresql_version | int > _tanist_pg_version.content | default('') | b64decode | int
+
     - name: Update running members
       ansible.builtin.import_tasks: rolling.yml
 
@@ -54,3 +61,8 @@
     - name: Manage the cluster settings
       ansible.builtin.include_tasks: settings.yml
       when: tanist_settings | length > 0 and (_tanist_is_running or not ansible_check_mode)
+
+    # It comes last, so that the same run can remove a parameter that the new version rejects.
+    - name: Upgrade to the major version
+      ansible.builtin.include_tasks: upgrade.yml
+      when: _tanist_changes_major and not ansible_check_mode

@@ -1,37 +1,29 @@
 # Sets up a host that serves no clients.
 
-- name: Prepare apt
-  when: ansible_facts.pkg_mgr == 'apt'
-  block:
-    - name: Create the directory for pg_createcluster options
-      ansible.builtin.file:
-        path: /etc/postgresql-common/createcluster.d
-        state: directory
-        mode: "0755"
-
-    - name: Keep the PostgreSQL package from starting its own server
-      ansible.builtin.copy:
-        content: "create_main_cluster = false\n"
-        dest: /etc/postgresql-common/createcluster.d/tanist.conf
-        mode: "0644"
-
-    - name: Look for missing packages
-      ansible.builtin.command:
-        argv: "{{ ['dpkg', '--status', 'dpkg'] + tanist_postgresql_packages + ([] if tanist_package_file else ['tanist']) }}"
-      register: _tanist_installed
-      check_mode: false
-      changed_when: false
-      failed_when: false
-
-    - name: Update the package lists
-      ansible.builtin.apt:
-        update_cache: true
-      when: _tanist_installed.rc != 0
-
 - name: Install PostgreSQL
-  ansible.builtin.package:
-    name: "{{ tanist_postgresql_packages }}"
-  when: tanist_postgresql_packages | length > 0
+  ansible.builtin.import_tasks: postgresql.yml
+
+- name: Check the version of a new cluster
+  any_errors_fatal: true
+  when: tanist_postgresql_version | int > 0 and _tanist_majors | length == 0 and tanist_config.postgres.bin_dir is undefined
+  block:
+    - name: Find the installed versions
+      ansible.builtin.find:
+        paths: /usr/lib/postgresql
+        patterns: initdb
+        recurse: true
+        depth: 3
+      register: _tanist_initdb
+
+    - name: Check that no newer version would be chosen
+      ansible.builtin.assert:
+        that: >-
+          _tanist_initdb.files | map(attribute='path') | map('regex_search', '[0-9]+') | map('int')
+          | select('gt', tanist_postgresql_version | int) | list | length == 0
+        fail_msg: >-
+          A newer PostgreSQL than {{ tanist_postgresql_version }} is installed, and a new cluster would use it. Remove it,
+          or set postgres.bin_dir in tanist_config to /usr/lib/postgresql/{{ tanist_postgresql_version }}/bin.
+        quiet: true
 
 - name: Install Tanist
   ansible.builtin.import_tasks: package.yml

@@ -29,7 +29,9 @@ _tanist_default_address: >-
 _tanist_data_dir: "{{ tanist_config.data_dir | default('/var/lib/tanist') }}"
 _tanist_majors: >-
   {{ ansible_play_batch | map('extract', hostvars, '_tanist_pg_version') | selectattr('content', 'defined')
-     | map(attribute='content') | map('b64decode') | map('trim') | list }}
+     | map(attribute='content') | map('b64decode') | map('int') | list }}
+# A member that missed a major upgrade still has the old version, so the highest one is the cluster's.
+_tanist_changes_major: "{{ _tanist_majors | length > 0 and tanist_postgresql_version | int not in [0, _tanist_majors | max] }}"
 _tanist_apt_postgresql: "postgresql{{ '-' ~ tanist_postgresql_version if tanist_postgresql_version else '' }}"
 
 _tanist_key_layers:
