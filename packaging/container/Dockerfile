@@ -11,10 +11,15 @@ RUN if [ "$INSTALL_PGBACKREST" = true ] && ! command -v pgbackrest && command -v
       apt-get update && apt-get install --yes --no-install-recommends pgbackrest ca-certificates \
       && rm -rf /var/lib/apt/lists/*; \
     fi
+# Further apt packages, such as a second major version of PostgreSQL for `tanist upgrade`.
+ARG EXTRA_PACKAGES=
+RUN if [ -n "$EXTRA_PACKAGES" ]; then \
+      apt-get update && apt-get install --yes --no-install-recommends $EXTRA_PACKAGES && rm -rf /var/lib/apt/lists/*; \
+    fi
 COPY tanist tanist-entrypoint /usr/bin/
 # New volumes inherit these owners. Group 0 is the group of a user ID that the image does not know.
 RUN tanist --version && psql --version \
-    && install -d -o 999 -g 0 -m 770 /var/lib/tanist /secrets/member /secrets/proxy
+    && install -d -o 999 -g 0 -m 770 /var/lib/tanist /backups /secrets/member /secrets/proxy
 
 ENV TANIST_LOG_STDOUT=true \
     TMPDIR=/dev/shm \

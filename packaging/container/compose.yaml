@@ -5,7 +5,8 @@ x-container: &container
   image: ${TANIST_IMAGE:-tanist}
   read_only: true
   # Covers the VOLUME of the postgres image, which would leave an unused volume behind for each container.
-  tmpfs: [/var/lib/postgresql/data]
+  # The first path is that of PostgreSQL 18 and later.
+  tmpfs: [/var/lib/postgresql, /var/lib/postgresql/data]
   cap_drop: [ALL]
   security_opt: [no-new-privileges]
 
@@ -62,19 +63,19 @@ services:
     <<: *member
     hostname: db1
     ports: ["127.0.0.1:8008:8008"]
-    volumes: ["db1:/var/lib/tanist", "member-secrets:/secrets/member:ro", "proxy-secret:/secrets/proxy:ro"]
+    volumes: ["db1:/var/lib/tanist", "backups:/backups", "member-secrets:/secrets/member:ro", "proxy-secret:/secrets/proxy:ro"]
 
   db2:
     <<: *member
     hostname: db2
     ports: ["127.0.0.1:8018:8008"]
-    volumes: ["db2:/var/lib/tanist", "member-secrets:/secrets/member:ro", "proxy-secret:/secrets/proxy:ro"]
+    volumes: ["db2:/var/lib/tanist", "backups:/backups", "member-secrets:/secrets/member:ro", "proxy-secret:/secrets/proxy:ro"]
 
   db3:
     <<: *member
     hostname: db3
     ports: ["127.0.0.1:8028:8008"]
-    volumes: ["db3:/var/lib/tanist", "member-secrets:/secrets/member:ro", "proxy-secret:/secrets/proxy:ro"]
+    volumes: ["db3:/var/lib/tanist", "backups:/backups", "member-secrets:/secrets/member:ro", "proxy-secret:/secrets/proxy:ro"]
 
   proxy:
     <<: *server
@@ -92,5 +93,7 @@ volumes:
   db2:
   db3:
   proxy:
+  # Stays empty until backup.repository is set to /backups.
+  backups:
   member-secrets:
   proxy-secret:

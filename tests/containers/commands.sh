@@ -5,7 +5,7 @@ wait_until_printed() { until grep --quiet --regexp "$1" <<<"$("${@:2}" 2>&1)"; d
 
 docker() {
   case $1 in
-    build) buildah build --format docker --pull-never "${@:2}" ;;
+    build) buildah build --format docker --pull-never --volume "$APT_REPOSITORY:/repository:ro" "${@:2}" ;;
     compose) DOCKER_HOST=unix:///run/podman.sock docker-compose --progress quiet "${@:2}" ;;
     *) echo "no stand-in for docker $*" >&2 && return 1 ;;
   esac
