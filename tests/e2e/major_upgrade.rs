@@ -11,9 +11,7 @@ use test_support::pg_major;
 use crate::backups::commands::{assert_fails, limited, stdout};
 use crate::backups::repository::Repository;
 use crate::backups::source::{self, MANUAL, sql};
-use crate::harness::{
-    TestCluster, end_without_client_errors, local_sql, pg_bin, run_test, tanist, wait_until,
-};
+use crate::harness::{TestCluster, end_without_client_errors, local_sql, run_test, tanist, wait_until};
 use crate::operations::release;
 use crate::proxy::client;
 use crate::servers::{EtcdCluster, is_there};
@@ -84,10 +82,9 @@ fn table_file(cluster: &TestCluster, node: &PlannedNode) -> PathBuf {
     pgdata(cluster, node).join(sql(cluster, node, "SELECT pg_relation_filepath('stock')"))
 }
 
+/// Both versions come from one source, because the installed one may be a later minor release than the new one.
 fn old_programs() -> PathBuf {
-    Some(pg_bin())
-        .filter(|installed| (14..18).contains(&pg_major(installed)))
-        .unwrap_or_else(|| release("17"))
+    release("15")
 }
 
 async fn begin(name: &str, customize: impl FnOnce(&mut ClusterOptions)) -> TestCluster {
