@@ -41,7 +41,7 @@ pub mod sql;
 pub mod version;
 pub mod witness;
 
-pub use archive::{ArchivePosition, Archiver, PausedArchiver, has_room};
+pub use archive::{ArchivePosition, Archiver, PausedArchiver};
 pub use config::host::HostCapabilities;
 pub use config::replica::{CloneMethod, ReplicaMethods};
 pub use error::{Error, Result};

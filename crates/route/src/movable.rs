@@ -124,14 +124,14 @@ pub fn mark_query(is_marked: bool) -> String {
     own(&format!("SELECT {function}{:?}", Switchover::MOVE_LOCK))
 }
 
-/// Checks that the agent waits for moving sessions on its restarted server. It does so only if no transaction has
-/// committed since they left. See [`all_true`].
+/// Checks that the agent waits for moving sessions on its restarted server, and that the old server ran no
+/// transaction after `snapshot`. See [`all_true`].
 #[must_use]
-pub fn is_awaited_query() -> String {
-    let (class, object) = Switchover::AWAIT_LOCK;
+pub fn is_awaited_query(snapshot: &str) -> String {
+    let (class, then) = (Switchover::AWAIT_LOCK_CLASS, quoted(snapshot));
     own(&format!(
-        "SELECT true FROM pg_lock_status() WHERE locktype = 'advisory' AND classid = {class} AND objid = {object} \
-         AND objsubid = 2"
+        "SELECT true FROM pg_lock_status() WHERE locktype = 'advisory' AND classid = {class} AND objsubid = 2 \
+         AND objid::int8 = txid_snapshot_xmin({then}) % 4294967296"
     ))
 }
 

@@ -287,7 +287,8 @@ impl ActionContext {
             .running_operation(OperationKind::MajorUpgrade)
             .is_some_and(|running| running.step == Step::Stop);
         let end = self.local.lifecycle.shut_down_for_handover(HAND_OVER_LIMIT, is_upgrade).await?;
-        if let Some(sessions) = moving.filter(|_| is_upgrade && end.is_some()) {
+        let restarts = is_upgrade && self.view.state().leadership.target.is_none();
+        if let Some(sessions) = moving.filter(|_| restarts && end.is_some()) {
             self.local.lifecycle.expect_return(sessions, term.next());
         }
         self.vips.wait_until_gone().await;

@@ -80,7 +80,9 @@ fn grace_ms(state: &ClusterState) -> u64 {
 
 /// Where the proxies move sessions to, or `None` if they cannot, as in a restart, a restore or a demotion.
 fn handover(state: &ClusterState, quiesced: bool) -> Option<Handover> {
-    let upgrade = state.cutover.as_ref().filter(|it| it.plan.purpose.is_upgrade() && state.is_cutting_over());
+    // A switchover that was requested during an upgrade's preparation takes precedence.
+    let is_stopping = state.is_cutting_over() && state.leadership.target.is_none();
+    let upgrade = state.cutover.as_ref().filter(|it| it.plan.purpose.is_upgrade() && is_stopping);
     let to = match upgrade {
         Some(upgrade) => &upgrade.plan.source.node,
         None => state.leadership.target.as_ref()?.to.as_ref().filter(|to| !state.is_led_by(to))?,

@@ -62,7 +62,7 @@ pub(crate) async fn keep_remaining(local: &LocalServer, state: &ClusterState) ->
     off_loop(move || {
         durable::make_dir(&dir, 0o700, owner)?;
         let bytes = files.iter().filter_map(|file| file.metadata().ok()).map(|found| found.len()).sum();
-        if bytes > 0 && !postgres::has_room(&dir, bytes) {
+        if bytes > 0 && !postgres::cutover::has_room(&dir, bytes) {
             let why = format!(
                 "{} has no room for the unarchived WAL. Let the archiver catch up, or free up space",
                 dir.display()

@@ -99,8 +99,7 @@ impl Archiver {
 }
 
 /// Whether `bytes` fit in `dir` while leaving a tenth of the volume free for the database.
-#[must_use]
-pub fn has_room(dir: &Path, bytes: u64) -> bool {
+fn has_room(dir: &Path, bytes: u64) -> bool {
     rustix::fs::statvfs(dir)
         .is_ok_and(|room| room.f_bavail >= room.f_blocks / 10 + bytes / room.f_frsize.max(1))
 }

@@ -33,7 +33,6 @@ use crate::archive::status::WalDir;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 
-pub use backlog::has_room;
 pub use ledger::ArchivePosition;
 
 #[derive(Default)]

@@ -14,24 +14,17 @@ use cluster::state::Switchover;
 use tokio::time::{sleep, timeout};
 use wal::control_file::ControlFile;
 
-use super::start_stop::Lifecycle;
+use super::start_stop::{Lifecycle, MovingSessions};
 use crate::error::Result;
 use crate::instance::POLL;
 
 /// How long to wait without any session finishing. `WAIT_LIMIT` caps the total wait.
 const STALL_LIMIT: Duration = Duration::from_millis(500);
 const WAIT_LIMIT: Duration = Duration::from_secs(2);
-/// How long a restarted server waits for the sessions, each of which must log in.
+/// Replace the two limits while a restarted server waits for the sessions, each of which must log in.
+const RETURN_STALL_LIMIT: Duration = Duration::from_secs(2);
 const RETURN_LIMIT: Duration = Duration::from_secs(5);
 const OLDEST_XID: &str = "SELECT txid_snapshot_xmin(txid_current_snapshot()) % 4294967296";
-
-/// The sessions that proxies are moving away from the primary.
-#[derive(Clone, Copy, Debug)]
-pub struct MovingSessions {
-    count: usize,
-    /// Every transaction before this one had ended when the sessions received their last notifications.
-    oldest_xid: Option<u32>,
-}
 
 impl Lifecycle {
     /// If proxies are moving sessions to the next primary, terminates all other clients.
@@ -49,13 +42,13 @@ impl Lifecycle {
         let quiesce = async {
             let sql = self.pg.shared_sql().await?;
             let count = sql.rows("list moving sessions", &marked).await?.len();
-            if count == 0 || !self.await_no_rows(&others).await? {
+            if count == 0 || !self.await_no_rows(&others, STALL_LIMIT).await? {
                 return Result::Ok(None);
             }
             // In older versions, a backend that is terminated directly after its commit does not wake the listeners.
             sql.rows("wake the listeners", "NOTIFY tanist").await?;
             let oldest_xid = sql.value("report its oldest transaction", OLDEST_XID).await?.parse().ok();
-            Ok(Some(MovingSessions { count, oldest_xid }))
+            Ok(oldest_xid.map(|oldest_xid| MovingSessions { count, oldest_xid }))
         };
         timeout(WAIT_LIMIT, quiesce).await.ok()?.ok()?
     }
@@ -64,10 +57,10 @@ impl Lifecycle {
     /// transaction.
     pub fn expect_return(&self, sessions: MovingSessions, term: Term) {
         let control = ControlFile::read(&self.pg.site.dir.pgdata());
-        if control.is_ok_and(|control| Some(control.next_xid) == sessions.oldest_xid) {
-            *self.returning_sessions.lock() = Some((term, sessions.count));
+        if control.is_ok_and(|control| control.next_xid == sessions.oldest_xid) {
+            *self.returning_sessions.lock() = Some((term, sessions));
         } else {
-            tracing::warn!("not moving sessions, because a transaction began directly before the shutdown");
+            tracing::warn!("not moving sessions, because a transaction wrote directly before the shutdown");
         }
     }
 
@@ -75,18 +68,17 @@ impl Lifecycle {
     /// were expected. `waiting` is called before the wait.
     pub async fn await_return(&self, term: Term, waiting: impl FnOnce()) -> bool {
         let expected = self.returning_sessions.lock().take().filter(|(expected_in, _)| *expected_in == term);
-        let Some((_, count)) = expected else { return false };
+        let Some((_, MovingSessions { count, oldest_xid })) = expected else { return false };
         waiting();
         let returned = async {
-            let (sql, marked) = (self.pg.sql().await?, marked_sessions());
-            let lock = format!("SELECT pg_try_advisory_lock_shared{:?}", Switchover::AWAIT_LOCK);
-            sql.rows("take an advisory lock", &lock).await?;
-            while sql.rows("list moving sessions", &marked).await?.len() < count {
-                sleep(POLL).await;
-            }
-            Result::Ok(())
+            let (sql, keys) =
+                (self.pg.sql().await?, (Switchover::AWAIT_LOCK_CLASS, oldest_xid.cast_signed()));
+            sql.rows("take an advisory lock", &format!("SELECT pg_try_advisory_lock_shared{keys:?}")).await?;
+            let missing =
+                format!("SELECT generate_series(count(*) + 1, {count}) FROM ({}) s", marked_sessions());
+            self.await_no_rows(&missing, RETURN_STALL_LIMIT).await
         };
-        if !matches!(timeout(RETURN_LIMIT, returned).await, Ok(Ok(()))) {
+        if !matches!(timeout(RETURN_LIMIT, returned).await, Ok(Ok(true))) {
             tracing::warn!("promoting the server although not all moving sessions have returned");
         }
         true
@@ -94,16 +86,19 @@ impl Lifecycle {
 
     /// Waits until the proxies have released the advisory locks that mark sessions being moved.
     pub async fn await_moving_sessions(&self) {
-        if !matches!(timeout(WAIT_LIMIT, self.await_no_rows(&marked_sessions())).await, Ok(Ok(true))) {
+        if !matches!(
+            timeout(WAIT_LIMIT, self.await_no_rows(&marked_sessions(), STALL_LIMIT)).await,
+            Ok(Ok(true))
+        ) {
             tracing::warn!("continuing the switchover without confirmation that all sessions were moved");
         }
     }
 
     /// Repeats a query until it returns no rows. Returns false if the row count stops falling for
-    /// `STALL_LIMIT`.
-    async fn await_no_rows(&self, query: &str) -> Result<bool> {
+    /// `stall_limit`.
+    async fn await_no_rows(&self, query: &str, stall_limit: Duration) -> Result<bool> {
         let (sql, mut fewest, mut advanced) = (self.pg.shared_sql().await?, usize::MAX, Instant::now());
-        while advanced.elapsed() < STALL_LIMIT {
+        while advanced.elapsed() < stall_limit {
             match sql.rows("list sessions", query).await?.len() {
                 0 => return Ok(true),
                 count if count < fewest => (fewest, advanced) = (count, Instant::now()),

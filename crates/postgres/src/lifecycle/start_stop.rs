@@ -55,8 +55,16 @@ pub struct Lifecycle {
     /// Held while a stopped server's files are being changed, even if the action that changes them was
     /// canceled. It prevents starting the server or replacing the directory meanwhile.
     data_dir: Arc<tokio::sync::Mutex<()>>,
-    /// The term before whose promotion moving sessions will reconnect, and their number.
-    pub(super) returning_sessions: os::sync::Mutex<Option<(cluster::Term, usize)>>,
+    /// The term before whose promotion moving sessions will reconnect.
+    pub(super) returning_sessions: os::sync::Mutex<Option<(cluster::Term, MovingSessions)>>,
+}
+
+/// The sessions that proxies are moving away from the primary.
+#[derive(Clone, Copy, Debug)]
+pub struct MovingSessions {
+    pub(super) count: usize,
+    /// Every transaction before this one had ended when the sessions received their last notifications.
+    pub(super) oldest_xid: u32,
 }
 
 impl Lifecycle {

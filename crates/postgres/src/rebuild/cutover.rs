@@ -15,8 +15,8 @@ mod tasks;
 mod tests;
 mod workspace;
 
-pub use manifest::CHUNK_BYTES;
 pub(super) use manifest::check_checksums;
+pub use manifest::{CHUNK_BYTES, has_room};
 pub use pg_upgrade::PgUpgrade;
 pub use prepare::{initdb_like, prepare_upgrade, try_start};
 pub use private_server::PrivateServer;

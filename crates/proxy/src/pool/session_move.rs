@@ -98,7 +98,7 @@ impl SessionMove {
         }
         let (mut new, snapshot) = match new {
             Some(new) => (new, snapshot),
-            None => self.reconnect(&state).await?,
+            None => self.reconnect(&state, &snapshot).await?,
         };
         if state.listens() {
             warm::wait_for_promotion(&mut new).await?;
@@ -118,12 +118,16 @@ impl SessionMove {
     }
 
     /// Takes the session's locks on the restarted server before its promotion. Also returns a snapshot from there,
-    /// because the commits of `pg_upgrade` follow the old one.
-    async fn reconnect(&self, state: &MovableState) -> io::Result<(Box<PooledServer>, String)> {
+    /// because the commits of `pg_upgrade` follow the snapshot `left_at`.
+    async fn reconnect(
+        &self,
+        state: &MovableState,
+        left_at: &str,
+    ) -> io::Result<(Box<PooledServer>, String)> {
         let invited = async {
             loop {
                 if let Ok(mut new) = log_in(&self.ctx, &self.old.slot.pool, &self.target).await {
-                    while let Ok(rows) = new.query(&movable::is_awaited_query()).await {
+                    while let Ok(rows) = new.query(&movable::is_awaited_query(left_at)).await {
                         if movable::all_true(&rows) {
                             return new;
                         }

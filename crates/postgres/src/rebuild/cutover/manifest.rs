@@ -82,8 +82,7 @@ impl Workspace {
         let path = self.root.join(checked(path)?);
         let write = || {
             let file = open_for_writing(&path)?;
-            let volume = rustix::fs::fstatvfs(&file)?;
-            if volume.f_bavail < (RESERVE_BYTES / volume.f_frsize.max(1)).min(volume.f_blocks / 20) {
+            if !has_room(&path, 0) {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             file.write_all_at(bytes, offset)?;
@@ -287,6 +286,15 @@ impl Workspace {
             .filter(|path| path.exists());
         flush(&pgdata, &written.map(|(path, _)| pgdata.join(path)).chain(own).collect::<Vec<_>>())
     }
+}
+
+/// Whether `bytes` fit on the volume of `path` without taking the space that the server needs.
+#[must_use]
+pub fn has_room(path: &Path, bytes: u64) -> bool {
+    rustix::fs::statvfs(path).is_ok_and(|volume| {
+        let block = volume.f_frsize.max(1);
+        volume.f_bavail >= bytes / block + (RESERVE_BYTES / block).min(volume.f_blocks / 20)
+    })
 }
 
 /// A standby's pages come under the primary's control file, so they must have checksums if the primary's have.
