@@ -138,6 +138,12 @@ fn sendable<T: Send>(future: T) -> T {
 #[tokio::test]
 async fn backups_restore_to_each_kind_of_target_and_bad_input_is_refused() {
     let source = Source::create();
+    if let Err(why @ Error::UnsupportedMajor(_)) =
+        source.tool.check_support(source.programs.version.major()).await
+    {
+        test_support::skip("backups and restores", &why.to_string());
+        return;
+    }
     bad_repositories(&source).await;
     source.run("pg_ctl", &["start", "-Dpgdata", "-lserver.log"]);
     source.sql("CREATE TABLE t (id int PRIMARY KEY)");
