@@ -43,6 +43,11 @@ impl TestReceiver {
         frontend::query(&format!("START_REPLICATION {slot}PHYSICAL {from} TIMELINE 1"), &mut bytes).unwrap();
         receiver.write(&bytes);
         receiver.read_until(b'W')?;
+        // A shutdown terminates a walsender that has answered the command but has not begun to stream.
+        receiver.report(Lsn(0), true);
+        let (tag, body) = receiver.message().ok_or("the server hung up")?;
+        assert_eq!(tag, b'd', "{}", String::from_utf8_lossy(&body));
+        receiver.take(tag, &body);
         Ok(receiver)
     }
 
@@ -69,12 +74,16 @@ impl TestReceiver {
 
     /// Reports WAL up to `flushed` as written and flushed, but not applied.
     pub fn acknowledge(&mut self, flushed: Lsn) {
+        self.report(flushed, false);
+    }
+
+    fn report(&mut self, flushed: Lsn, wants_reply: bool) {
         let mut body = vec![b'r'];
         // The fields are the write, flush and apply positions, the time, and whether a reply is requested.
         for position in [flushed, flushed, Lsn(0), Lsn(0)] {
             body.extend(position.0.to_be_bytes());
         }
-        body.push(0);
+        body.push(wants_reply.into());
         let mut bytes = vec![b'd'];
         bytes.extend((body.len() as u32 + 4).to_be_bytes());
         bytes.extend(body);
