@@ -11,6 +11,23 @@ docker() {
   esac
 }
 
+# Derives a stand-in for the official image of PostgreSQL 18 from the base image $1, and names it $2.
+create_base_18() {
+  docker build --tag "$2" - <<END
+FROM $1
+RUN apt-get update && apt-get install --yes postgresql-18 && rm -r /usr/lib/postgresql/15
+VOLUME /var/lib/postgresql
+END
+}
+
+replace_volume() {
+  wait_until_printed 'Tolerates 1 host failure' docker compose exec "$1" tanist status
+  docker compose rm --stop --force "$1"
+  podman volume rm "tanist_$1"
+  docker compose up --wait --no-deps "$1"
+  wait_until_printed 'Tolerates 1 host failure' docker compose exec "$1" tanist status
+}
+
 kubectl() {
   case $* in
     "create secret generic "*" --from-file "*) cp -r "$6" "$STAGE/secret-$4" ;;

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 CHECKOUT = Path(__file__).resolve().parents[2]
+COMMANDS = Path(__file__).with_name("commands.sh")
 STAGE = Path(os.environ["STAGE"])
 TIMEOUT_SECONDS = int(os.environ.get("STAGE_TIMEOUT_SECONDS", "120"))
 
@@ -38,12 +39,12 @@ def step(name: str) -> Iterator[None]:
     print(f"ok  {name} ({time.monotonic() - start:.0f} s)", flush=True)
 
 
-def run_guide(name: str, blocks: slice) -> None:
-    """Runs blocks of a page, and compares their output as tools/handbook does."""
+def run_guide(name: str, blocks: slice, commands: Path = COMMANDS) -> None:
+    """Runs blocks of a page, each after `commands`, and compares their output as tools/handbook does."""
     handbook = runpy.run_path(str(CHECKOUT / "tools/handbook"))
     if not blocks.start:
         (STAGE / "exported").unlink(missing_ok=True)
     for block in handbook["Page"](CHECKOUT / "docs/handbook" / name).blocks[blocks]:
-        printed = run("bash", "-euo", "pipefail", "-c", f'. "$0"\n{block.text}', Path(__file__).with_name("commands.sh"))
+        printed = run("bash", "-euo", "pipefail", "-c", f'. "$0"\n{block.text}', commands)
         absent = handbook["missing"](block.shown, printed)
         assert absent is None, f"{name}:{block.line} did not print {absent!r}:\n{printed}"

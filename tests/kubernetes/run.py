@@ -8,9 +8,11 @@ from collections.abc import Callable
 
 import certificates
 import changes
+import cutovers
 import failures
 import installations
 import proxies
+from images import build_image
 from namespace import delete_namespaces
 from release import Release
 from stage import STAGE, run, step
@@ -25,6 +27,7 @@ SEPARATE: list[Scenario] = [
     installations.released_chart,
     installations.cpu_limit,
     installations.invalid_declaration,
+    cutovers.major_upgrade,
 ]
 # These share the release of `install`. The last one requests more space than the remaining volumes have.
 SHARED: list[Scenario] = [
@@ -39,6 +42,7 @@ SHARED: list[Scenario] = [
     changes.scale_down,
     proxies.sidecar,
     changes.backup_repository,
+    cutovers.restore_in_place,
     failures.restore,
     changes.larger_volumes,
 ]
@@ -47,11 +51,7 @@ SCENARIOS = {scenario.__name__.replace("_", "-"): scenario for scenario in [inst
 
 def build_images() -> None:
     for version in (STAGE / "versions").iterdir():
-        image, archive = f"localhost/tanist:{version.name}", version / "image.tar"
-        options = ["--pull-never", "--build-arg=BASE_IMAGE=localhost/base", f"--tag=docker-archive:{archive}:{image}"]
-        run("buildah", "build", *options, version / "container")
-        run("ctr", "--namespace=k8s.io", "images", "import", archive)
-        archive.unlink()
+        build_image(f"localhost/tanist:{version.name}", "BASE_IMAGE=localhost/base", version=version.name)
     run("ctr", "--namespace=k8s.io", "images", "tag", "--force", "localhost/tanist:current", "localhost/tanist:next")
 
 

@@ -8,6 +8,7 @@ nameOverride: ""
 commonLabels: {}
 
 # Required: an image built from packaging/container, with a tag or digest.
+# It must contain the cluster's major version of PostgreSQL. A new cluster has the newest one in the image.
 image: ""
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []

@@ -45,6 +45,19 @@ check_fixed_values() {
   done
 }
 
+# Only a running primary tells the cluster's version, because a standby may have missed an upgrade.
+check_major_version() {
+  [[ $status =~ \"leader\":\"([^\"]+) ]] || return 0
+  local major installed
+  major=$(health_document "${BASH_REMATCH[1]}" | grep -oP '"server_version": *\K\d+(?=\d{4})') || return 0
+  installed=$(find / -xdev -name pg_ctl -type f -exec {} --version \; 2>/dev/null | grep -oP 'PostgreSQL\) \K\d+' | sort -nu) || true
+  # An image without any version gets its programs from a volume, which this pod does not mount.
+  [[ ! $installed ]] || grep -qx "$major" <<<"$installed" ||
+    refuse "the cluster runs PostgreSQL $major, but the image has only ${installed//$'\n'/ and }." \
+      "Use an image with version $major. To move to a newer one, deploy an image with both, and then run:" \
+      "  $KUBECTL exec -it $CLUSTER-0 -- tanist upgrade --to VERSION"
+}
+
 check_password() {
   [[ $APP_USER && -e /declared/name && -e /secrets/app-password && $status =~ \"leader\":\"([^\"]+) ]] || return 0
   local answer
@@ -92,6 +105,7 @@ if ! read_status && ! { log_in && read_status; }; then
   echo "No cluster is running, so any value may change."
   exit
 fi
+check_major_version
 check_fixed_values
 check_password
 within "$SETTLE_SECONDS" has_no_surplus ||

@@ -40,3 +40,8 @@ tolerates_failure() { read_status && [[ $status == *'"may_fail":'[1-9]* ]]; }
 member_ordinals() { grep -oP "\"api\":\"$CLUSTER-\K\d+(?=\.)" <<<"$status" | sort -nu; }
 
 is_ready() { tanist health --api "http://$CLUSTER-$1.$MEMBERS_SERVICE:8008" &>/dev/null; }
+
+# The image has no HTTP client. /health needs no token.
+health_document() (
+  exec 3<>"/dev/tcp/$1.$MEMBERS_SERVICE/8008" && printf 'GET /health HTTP/1.0\r\n\r\n' >&3 && timeout 10 cat <&3
+)
