@@ -139,3 +139,22 @@ fn soak_repeated_switchovers_work_with_archiving_and_wal_summaries() {
         cluster.end().await;
     });
 }
+
+#[test]
+fn prepared_transaction_does_not_keep_other_limits_from_being_lowered() {
+    run_test(async {
+        let cluster = TestCluster::begin_behind_proxy("settings-prepared").await;
+        let apply = |settings: &[&str]| {
+            tanist(&cluster, &[&["settings", "set"], settings].concat());
+            tanist(&cluster, &["restart"]);
+        };
+        apply(&["max_prepared_transactions=5"]);
+        cluster.whole().await;
+        local_sql(&cluster, &cluster.leader().await, "BEGIN; PREPARE TRANSACTION 'open'").unwrap();
+        apply(&["max_prepared_transactions=0", "max_connections=120"]);
+        every_server_has(&cluster, "max_connections", "120").await;
+        every_server_has(&cluster, "max_prepared_transactions", "1").await;
+        local_sql(&cluster, &cluster.leader().await, "ROLLBACK PREPARED 'open'").unwrap();
+        end_without_client_errors(cluster).await;
+    });
+}

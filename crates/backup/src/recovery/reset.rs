@@ -10,7 +10,8 @@ use crate::process::TRANSFER_LIMIT;
 const NOTICES: &str = "SELECT format('These subscriptions are disabled: %s. They name the replication slots of the \
     source, so set slot_name = NONE before you drop one.', string_agg(subname, ', ')) \
     FROM pg_subscription HAVING count(*) > 0 UNION ALL \
-    SELECT format('Prepared transactions (%s) hold locks until you end them; see pg_prepared_xacts.', count(*)) \
+    SELECT format('Prepared transactions (%s) hold locks until you end them, and may be later than the target; \
+    see pg_prepared_xacts.', count(*)) \
     FROM pg_prepared_xacts HAVING count(*) > 0";
 
 /// Because all of Tanist's passwords are replaced, it does not matter if a rotation was in progress at the

@@ -57,6 +57,9 @@ fn uneven_in(facts: &ClusterFacts, name: &str) -> Vec<Finding> {
     // The primary needs no extra restart, because it restarts anyway before it becomes a standby.
     let lacks = lacks.filter(|l| !(l.needs_only_restart && facts.is_primary(l.member.name)));
     let lacks: Vec<SettingShortfall<'_>> = lacks.collect();
+    if let Some(l) = lacks.first().filter(|l| !l.needs_only_restart && all.iter().all(|m| m.next == l.has)) {
+        return vec![still_higher(name, l)];
+    }
     // Blame the member that overrode the value with ALTER SYSTEM, whether it is lower or higher.
     let own = |l: &&SettingShortfall<'_>| !l.needs_only_restart && l.member.has_override(name);
     if lacks.iter().any(|l| own(&l)) {
@@ -86,6 +89,17 @@ fn less(name: &str, l: &SettingShortfall<'_>) -> Finding {
     );
     let can = !l.needs_only_restart && l.member.has_override(name);
     if can { found.run(member, l.member.reset(name)) } else { found }
+}
+
+/// A lower value is configured on all members, but one still runs with the old value.
+fn still_higher(name: &str, l: &SettingShortfall<'_>) -> Finding {
+    let top = l.top.name;
+    Finding::critical(
+        "TAN0754",
+        format!("{name} is set to {} on all members, but {top} still runs with {}", l.has, l.needs),
+        format!("While {top} is the primary, no standby can replay its WAL with the lower value."),
+        "run 'tanist restart', which applies the value in a safe order",
+    )
 }
 
 fn higher(name: &str, most: &SettingShortfall<'_>, lacks: &[SettingShortfall<'_>]) -> Finding {
@@ -176,7 +190,8 @@ mod tests {
     fn limit_lowered_on_all_members_is_reported() {
         let lower =
             |f: &mut ClusterFacts| ["n1", "n2", "n3"].iter().for_each(|n| f.set(n, "max_connections", "50"));
-        fires(uneven, "TAN0754", lower, same);
+        let found = fires(uneven, "TAN0754", lower, same);
+        assert!(found.len() == 1 && found[0].fix.contains("'tanist restart'"), "{found:?}");
     }
 
     #[test]

@@ -33,7 +33,11 @@ impl Lifecycle {
             return Ok(false);
         }
         let control = ControlFile::read(&pgdata)?;
-        let config = ServerConfig { floor: StandbyMinimums::default(), ..pg.config() };
+        // A clean shutdown leaves a file for each prepared transaction, and no server starts without room for them.
+        let prepared = std::fs::read_dir(pgdata.join("pg_twophase")).map_or(0, Iterator::count);
+        let max_prepared_transactions = u32::try_from(prepared).unwrap_or(u32::MAX);
+        let floor = StandbyMinimums { max_prepared_transactions, ..StandbyMinimums::default() };
+        let config = ServerConfig { floor, ..pg.config() };
         let wanted = limits_of(pg, &config);
         if control.state != DbState::ShutDown || !wanted.is_below(&control.limits) {
             return Ok(false);
