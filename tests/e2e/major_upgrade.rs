@@ -26,6 +26,7 @@ const CONTENTS: &str = "CREATE EXTENSION amcheck;
     DELETE FROM stock WHERE id % 11 = 0;
     CREATE UNLOGGED TABLE cache AS SELECT 1 AS one;
     SELECT lo_from_bytea(4711, 'a large object')";
+const MAJOR: &str = "SELECT current_setting('server_version_num')::int / 10000";
 const HASH: &str = "SELECT md5(string_agg(stock::text, '' ORDER BY id)), lo_get(4711) FROM stock";
 
 /// The table `stock` before an upgrade.
@@ -48,10 +49,9 @@ impl Stock {
 
     /// Checks that every member runs `programs` with intact data, and that only `cloned` has new data files.
     async fn check(&self, cluster: &TestCluster, programs: &Path, cloned: Option<&PlannedNode>) {
-        let (major, version) =
-            (pg_major(programs).to_string(), "SELECT current_setting('server_version_num')::int / 10000");
+        let major = pg_major(programs).to_string();
         for (node, _) in &self.files {
-            wait_until(|| local_sql(cluster, node, version).as_ref() == Ok(&major), "the expected version")
+            wait_until(|| local_sql(cluster, node, MAJOR).as_ref() == Ok(&major), "the expected version")
                 .await;
         }
         cluster.whole().await;
@@ -60,6 +60,10 @@ impl Stock {
             let is_copy =
                 table_file(cluster, node).metadata().unwrap().ino() != file.metadata().unwrap().ino();
             assert_eq!(is_copy, cloned.is_some_and(|cloned| cloned.name == node.name), "{}", node.name);
+            // It is new in PostgreSQL 14.
+            if !programs.join("pg_amcheck").exists() {
+                continue;
+            }
             let mut amcheck = limited(programs.join("pg_amcheck"));
             amcheck.args([
                 "--database=postgres",
@@ -164,6 +168,45 @@ fn major_upgrade_under_load_causes_no_client_error_and_copies_no_table() {
     });
 }
 
+#[test]
+fn new_version_that_does_not_start_returns_to_the_old_one_without_a_client_error() {
+    run_test(async {
+        let (new, cluster) = (release("18"), begin("major-revert", |_| {}).await);
+        fail_to_start(&cluster, &new).await;
+        fail_over_and_end(cluster).await;
+    });
+}
+
+#[test]
+fn soak_return_to_the_old_version_resumes_after_members_are_killed() {
+    run_test(async {
+        let (new, mut cluster) = (release("18"), begin("major-revert-kills", |_| {}).await);
+        cluster.load.take().unwrap().finish().await;
+        let script = r#"case "$* " in *"/pgdata "*) exit 1 ;; esac; exec "$real" "$@""#;
+        let programs = altered_programs(&cluster, &new, "postgres", script);
+        // The source comes first, and then its partner.
+        for (task, victims) in
+            ["Retract", "Uninstall"].into_iter().flat_map(|task| [(task, 0..1), (task, 1..2), (task, 0..3)])
+        {
+            let (stock, primary) = (Stock::read(&cluster).await, cluster.leader().await);
+            let mut members: Vec<_> = cluster.stage.plan.data_nodes().collect();
+            members.sort_by_key(|node| node.name != primary.name);
+            let log = cluster.stage.plan.node_dir(members[victims.start]).join("tanist.log");
+            let begun = || fs::read_to_string(&log).unwrap().matches(&format!("task: {task}")).count();
+            let (before, mut command) = (begun(), upgrade(&cluster, &programs));
+            let upgrading = std::thread::spawn(move || command.output().unwrap());
+            wait_until(|| begun() > before, task).await;
+            members[victims.clone()].iter().for_each(|node| cluster.stage.kill(node));
+            members[victims].iter().for_each(|node| cluster.stage.start(node).unwrap());
+            let printed = String::from_utf8(upgrading.join().unwrap().stderr).unwrap();
+            assert!(printed.contains("rolled-back"), "{printed}");
+            stock.check(&cluster, &old_programs(), None).await;
+        }
+        cluster.load = Some(TestCluster::load(&cluster.stage.document().write_url, 200));
+        fail_over_and_end(cluster).await;
+    });
+}
+
 /// Turns each member's data directory and `pg_wal` into links, and moves `stock` to a tablespace.
 async fn spread_over_volumes(cluster: &mut TestCluster) {
     let (primary, plan) = (cluster.leader().await, &cluster.stage.plan);
@@ -201,34 +244,50 @@ async fn spread_over_volumes(cluster: &mut TestCluster) {
     );
 }
 
-/// A copy of the programs `new` whose `pg_upgrade` reports a failure after it has converted the live directory.
-fn failing_programs(cluster: &TestCluster, new: &Path) -> PathBuf {
-    let dir = cluster.stage.plan.dir.join("failing");
+/// A copy of the programs `new` in which the shell commands `script` replace `program`. They find the original in
+/// `$real`.
+fn altered_programs(cluster: &TestCluster, new: &Path, program: &str, script: &str) -> PathBuf {
+    let dir = cluster.stage.plan.dir.join(format!("altered-{program}"));
     fs::create_dir(&dir).unwrap();
-    for program in fs::read_dir(new).unwrap().flatten().filter(|program| program.file_name() != "pg_upgrade")
-    {
-        symlink(program.path(), dir.join(program.file_name())).unwrap();
+    for other in fs::read_dir(new).unwrap().flatten().filter(|other| other.file_name() != program) {
+        symlink(other.path(), dir.join(other.file_name())).unwrap();
     }
-    let verdict = r#"case "$*" in *--check*) ;; *"/pgdata "*) exit 1 ;; esac"#;
-    fs::write(
-        dir.join("pg_upgrade"),
-        format!("#!/bin/sh\n{}/pg_upgrade \"$@\" || exit\n{verdict}\n", new.display()),
-    )
-    .unwrap();
-    fs::set_permissions(dir.join("pg_upgrade"), fs::Permissions::from_mode(0o755)).unwrap();
+    fs::write(dir.join(program), format!("#!/bin/sh\nreal={}/{program}\n{script}\n", new.display())).unwrap();
+    fs::set_permissions(dir.join(program), fs::Permissions::from_mode(0o755)).unwrap();
     dir
 }
 
+/// Upgrades with a `pg_upgrade` that reports a failure after it has converted the live directory.
+async fn fail_in_pg_upgrade(cluster: &TestCluster, new: &Path) {
+    let script = r#""$real" "$@" || exit; case "$*" in *--check*) ;; *"/pgdata "*) exit 1 ;; esac"#;
+    expect_rollback(cluster, &altered_programs(cluster, new, "pg_upgrade", script), "TAN1103").await;
+}
+
+/// Upgrades with a server that passes all checks, but does not start in the primary's data directory. The partner
+/// starts, so both a stopped and a running server return to the old version.
+async fn fail_to_start(cluster: &TestCluster, new: &Path) {
+    let pgdata = pgdata(cluster, &cluster.leader().await);
+    let script = format!(r#"case "$* " in *" {} "*) exit 1 ;; esac; exec "$real" "$@""#, pgdata.display());
+    expect_rollback(cluster, &altered_programs(cluster, new, "postgres", &script), "did not start").await;
+}
+
+async fn expect_rollback(cluster: &TestCluster, programs: &Path, message: &str) {
+    let (stock, term) = (Stock::read(cluster).await, cluster.term().await);
+    let old = release(&sql(cluster, &cluster.leader().await, MAJOR));
+    assert_fails(upgrade(cluster, programs), message);
+    cluster.next_term(term).await;
+    stock.check(cluster, &old, None).await;
+}
+
 #[test]
-fn soak_failed_pg_upgrade_rolls_back_and_the_next_keeps_tablespaces_and_volumes() {
+fn soak_failed_upgrades_roll_back_and_the_next_keeps_tablespaces_and_volumes() {
     run_test(async {
         let (new, mut cluster) = (release("18"), begin("major-volumes", |_| {}).await);
         spread_over_volumes(&mut cluster).await;
-        let (stock, term) = (Stock::read(&cluster).await, cluster.term().await);
-        assert_fails(upgrade(&cluster, &failing_programs(&cluster, &new)), "TAN1103");
-        cluster.next_term(term).await;
-        stock.check(&cluster, &old_programs(), None).await;
+        fail_in_pg_upgrade(&cluster, &new).await;
+        fail_to_start(&cluster, &new).await;
 
+        let stock = Stock::read(&cluster).await;
         upgrade_and_check(&cluster, &new).await;
         // A base backup must omit the old files, which are inside the data directory here.
         let (standby, since) = (cluster.standby().await, cluster.revision().await);
@@ -243,6 +302,31 @@ fn soak_failed_pg_upgrade_rolls_back_and_the_next_keeps_tablespaces_and_volumes(
             assert!(table_file(&cluster, node).canonicalize().unwrap().starts_with(dir.join("space")));
             assert_eq!(fs::read_dir(dir.join("space")).unwrap().count(), 1, "{}", node.name);
         }
+        fail_over_and_end(cluster).await;
+    });
+}
+
+#[test]
+fn soak_cluster_whose_bootstrap_superuser_has_another_name_is_upgraded_and_reverts_the_next_upgrade() {
+    run_test(async {
+        let (new, mut cluster) = (release("18"), begin("major-admin", |_| {}).await);
+        cluster.load.take().unwrap().finish().await;
+        // A session cannot rename its own role.
+        let rename = "CREATE ROLE other SUPERUSER; SET SESSION AUTHORIZATION other;
+            ALTER ROLE postgres RENAME TO admin; CREATE ROLE postgres SUPERUSER LOGIN;
+            UPDATE pg_authid SET rolpassword = (SELECT rolpassword FROM pg_authid WHERE oid = 10)
+            WHERE rolname = 'postgres'";
+        sql(&cluster, &cluster.leader().await, rename);
+        // The agents' open sessions belong to the renamed role.
+        tanist(&cluster, &["restart"]);
+        // The members find these programs only through `--pg-bin`, and must find them again after a rollback.
+        upgrade_and_check(
+            &cluster,
+            &altered_programs(&cluster, &release("17"), "psql", r#"exec "$real" "$@""#),
+        )
+        .await;
+        fail_to_start(&cluster, &new).await;
+        cluster.load = Some(TestCluster::load(&cluster.stage.document().write_url, 200));
         fail_over_and_end(cluster).await;
     });
 }
@@ -349,6 +433,7 @@ fn soak_upgrade_from_11_to_15_is_followed_by_a_restorable_backup() {
         let (new, cluster) = (release("15"), begin("major-11", |o| o.pg_bin = Some(release("11"))).await);
         source::enable(&cluster, &Repository::directory(&cluster.stage.plan, "repository"), &MANUAL).await;
         let (before, stock) = (source::backup(&cluster, &["now"]).await, Stock::read(&cluster).await);
+        fail_to_start(&cluster, &new).await;
         stdout(&mut upgrade(&cluster, &new));
         tanist(&cluster, &["upgrade", "--update-extensions", "--yes"]);
         stock.check(&cluster, &new, None).await;

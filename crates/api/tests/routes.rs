@@ -261,7 +261,7 @@ fn in_doubt_commit_survives_an_upgrade_and_is_unknown_after_a_restore() {
         state.elections =
             vec![election(1, 2, 1, Some(10)), election(2, 6, root, None), election(3, 8, root, Some(90))];
         let (plan, base, previous) = (cutover_plan(purpose), shut_down_on(root), shut_down_on(2));
-        state.epochs = vec![Epoch { id: 1, term: Term(2), at_ms: 0, plan, base, previous }];
+        state.epochs = vec![Epoch { id: 1, term: Term(2), at_ms: 0, plan, base, previous, retracted: None }];
         let openings = routes(&state, &BTreeMap::new(), &node("n2"), LocalStatus::default()).openings;
         assert_eq!(
             commit_resolution_of(&openings, TransactionOrigin { term: 1, timeline: 2 }, 50, 8),

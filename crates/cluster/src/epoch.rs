@@ -3,6 +3,7 @@
 //! A major upgrade or a restore in place replaces the database with one that does not continue the primary's WAL.
 //! Some members *stage* the new data directory beside the old one. One command then begins an *epoch*, in which only
 //! descendants of the staged directory count. Until that command, any election rolls the operation back.
+//! Afterward, an upgrade can be reverted for as long as no member has been promoted.
 
 mod restore;
 mod upgrade;
@@ -96,7 +97,7 @@ pub struct Cutover {
     pub previous: Option<ShutdownPoint>,
 }
 
-/// The permanent record of a cutover that took effect.
+/// The record of a cutover that took effect. It is permanent once a member has been promoted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Epoch {
     /// The ID of the cutover.
@@ -110,6 +111,8 @@ pub struct Epoch {
     pub base: ShutdownPoint,
     /// The database that it replaced.
     pub previous: ShutdownPoint,
+    /// The participants that have run `Retract` in the latest attempt to revert the upgrade, if there was one.
+    pub retracted: Option<BTreeSet<MemberId>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,6 +153,25 @@ pub enum CutoverUpdate {
     Finished {
         problem: Option<String>,
     },
+    /// Refused unless the operation is still in the step that began at `step_revision`.
+    Revert {
+        step_revision: u64,
+        update: RevertUpdate,
+    },
+}
+
+/// The steps by which an upgrade returns to the old version after its epoch has begun.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RevertUpdate {
+    Begin {
+        why: String,
+    },
+    /// A participant has run `Retract`. The last of these updates withdraws the epoch.
+    Retracted {
+        member: MemberId,
+    },
+    /// The attempt has failed, and the members try the new version again.
+    Resume,
 }
 
 /// What a member does to its own data directory in a cutover. Each task may be repeated, also after a crash.
@@ -171,6 +193,12 @@ pub enum CutoverTask {
     /// Replace the data directory with the staged one, and clear `ServerReport::frozen`.
     Install,
     /// Make the old directory usable again, and clear `ServerReport::frozen`. If `Install` has begun, this leaves
-    /// either the new directory or one that is reported as empty.
+    /// either the new directory or one that is reported as empty. After `Retract`, it only returns the directory to
+    /// being frozen for the epoch.
     Thaw,
+    /// Stop the server, and freeze the directory for an attempt to revert the upgrade. Probes then report the new
+    /// database. This fails if the directory has any WAL beyond the epoch's base, or if the old files are gone.
+    Retract,
+    /// Move the old files back into a retracted directory, which then waits for `Thaw`.
+    Uninstall,
 }

@@ -100,9 +100,12 @@ pub enum Step {
     Stop,
     #[display("staging the new data directories")]
     Stage,
-    /// The epoch has begun, so the operation can no longer be rolled back.
+    /// The epoch has begun, so the operation can no longer be canceled.
     #[display("starting the new primary")]
     Start,
+    /// Follows `Start` if the new version does not start.
+    #[display("returning to the old version")]
+    Revert,
     #[display("running maintenance tasks while the cluster serves")]
     Finish,
 }

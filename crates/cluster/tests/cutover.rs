@@ -4,7 +4,7 @@ mod common;
 
 use cluster::command::{Change, Command, Evidence, MemberState};
 use cluster::epoch::{
-    CutoverChange, CutoverPlan, CutoverUpdate, Purpose, RestorePlan, ShutdownPoint, UpgradePlan,
+    CutoverChange, CutoverPlan, CutoverUpdate, Purpose, RestorePlan, RevertUpdate, ShutdownPoint, UpgradePlan,
 };
 use cluster::lineage::Branch;
 use cluster::operation::{OperationChange, OperationKind, Outcome, Step};
@@ -78,7 +78,7 @@ fn outcome(s: &ClusterState) -> Option<Outcome> {
 }
 
 #[test]
-fn last_staged_directory_begins_the_epoch_and_ends_the_way_back() {
+fn last_staged_directory_begins_an_epoch_that_cannot_be_canceled() {
     let s = complete(&staging(&three(), upgrade(), &["n2"]));
     assert_eq!((s.leadership.term, s.leadership.phase, s.sysid), (Term(2), Phase::Elected, 8));
     assert_eq!(s.rules.iter().map(|active| &active.rule).collect::<Vec<_>>(), [&rule(&["n2"], 1)]);
@@ -86,6 +86,43 @@ fn last_staged_directory_begins_the_epoch_and_ends_the_way_back() {
     assert!(matches!(ask(&s, "n1", CANCEL), Err(CommandRefusal::CannotCancel(_))));
     assert!(ask(&s, "n1", update(&s, CutoverUpdate::RollBack { why: String::new() })).is_err());
     assert_eq!(must(&s, "n2", begin(&s, operator(None, &[]))).cutover_step(), Some(Step::Start));
+}
+
+fn revert(s: &ClusterState, revert: RevertUpdate) -> Change {
+    let step_revision = s.cutover_operation().expect("a cutover is running").step_revision;
+    update(s, CutoverUpdate::Revert { step_revision, update: revert })
+}
+
+fn retracted(s: &ClusterState, name: &str) -> Change {
+    revert(s, RevertUpdate::Retracted { member: member(name) })
+}
+
+/// The state in which only n2 has yet to retract its directory.
+fn reverting(s: &ClusterState) -> ClusterState {
+    let s = must(s, "n1", revert(s, RevertUpdate::Begin { why: "no start".into() }));
+    must(&s, "n1", retracted(&s, "n1"))
+}
+
+#[test]
+fn epoch_is_withdrawn_once_all_participants_have_retracted_in_one_attempt() {
+    let first = reverting(&complete(&staging(&three(), upgrade(), &["n2"])));
+    assert!(ask(&first, "n3", retracted(&first, "n3")).is_err());
+    let s = reverting(&must(&first, "n1", revert(&first, RevertUpdate::Resume)));
+    assert!(ask(&s, "n2", retracted(&first, "n2")).is_err());
+    let s = must(&s, "n2", retracted(&s, "n2"));
+    assert_eq!((outcome(&s), s.sysid, s.epochs.len()), (Some(Outcome::RolledBack), 7, 0));
+    assert_eq!((s.leadership.term, s.leadership.phase), (Term(3), Phase::Revoking));
+    assert_eq!(s.operations[&OperationKind::MajorUpgrade].error.as_deref(), Some("no start"));
+}
+
+#[test]
+fn epoch_stays_if_another_member_has_followed_or_a_participant_has_lost_its_disk() {
+    let s = reverting(&complete(&staging(&three(), upgrade(), &["n2"])));
+    let wipe = Change::Join { node: node("n1"), addresses: Default::default(), nonce: 99 };
+    for next in [must(&s, "n3", set_state("n3", MemberState::Catchup, 2)), must(&s, "n1", wipe)] {
+        let next = must(&next, "n2", retracted(&next, "n2"));
+        assert_eq!((next.cutover_step(), next.sysid), (Some(Step::Start), 8));
+    }
 }
 
 #[test]

@@ -11,6 +11,9 @@
 //! `Archive` belongs to a restore, which stages its directory in the step `Prepare`. `Convert` and `Receive` belong to
 //! an upgrade. A member that cannot stage the new directory is rewound or re-cloned like any diverged standby.
 
+mod revert;
+mod tasks;
+
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
@@ -18,13 +21,14 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use cluster::command::{Change, Kind, MemberState};
-use cluster::epoch::{Cutover, CutoverChange, CutoverTask, CutoverUpdate, Epoch, ShutdownPoint};
+use cluster::epoch::{Cutover, CutoverTask, CutoverUpdate, Epoch, ShutdownPoint};
 use cluster::mutant::{Mutant, on};
 use cluster::operation::Step;
 use cluster::report::{ServerReport, ServerState};
 use cluster::state::Phase;
-use cluster::{Action, MemberId, Term};
+use cluster::{Action, MemberId};
 
+use self::tasks::{frozen_for, is_available, perform, promise, silence, update};
 use crate::election::switchover;
 use crate::state::{ClusterSnapshot, View, retry};
 use crate::verdict::{Decision, WaitReason};
@@ -134,12 +138,6 @@ fn lost_participant(view: &View<'_>, cutover: &Cutover, limit: Duration) -> Opti
     })
 }
 
-/// The time since the last report from `member`, or else since this agent started.
-fn silence(view: &View<'_>, member: &MemberId) -> Duration {
-    let heard = view.peers.get(&member.node).map(|peer| peer.at).or(view.timers.ends.began);
-    view.now.since(heard.unwrap_or(view.now))
-}
-
 /// How long the other members leave the term to a primary that has resigned, if it did so for a cutover.
 pub(crate) fn pause_limit(view: &View<'_>) -> Option<Duration> {
     let cutover = view.state.cutover.as_deref()?;
@@ -153,7 +151,9 @@ pub(crate) fn pause_limit(view: &View<'_>) -> Option<Duration> {
 /// The decision of a member whose server is, or must be, stopped for a cutover or because of an epoch.
 pub(crate) fn decide(view: &View<'_>) -> Option<Decision> {
     let (server, me) = (view.server()?, view.my_id().filter(|_| view.me.kind == Kind::Data)?);
-    if matches!(view.running, Some(Action::Cutover { task: CutoverTask::Install | CutoverTask::Thaw, .. })) {
+    if let Some(Action::Cutover { task, .. }) = view.running
+        && matches!(task, CutoverTask::Install | CutoverTask::Uninstall | CutoverTask::Thaw)
+    {
         return Some(Decision::default());
     }
     // A restarted agent may see a state from before the cutover started or ended. Revisions are compared only within
@@ -161,8 +161,11 @@ pub(crate) fn decide(view: &View<'_>) -> Option<Decision> {
     let frozen = frozen_for(view);
     let is_outdated = (view.me.promises.promise, frozen.unwrap_or(0)) > (view.term(), view.state.revision);
     let is_staging = view.state.cutover_step() == Some(Step::Stage);
-    if is_outdated && (frozen.is_some() || is_staging) {
+    if is_outdated && (frozen.is_some() || is_staging || view.state.is_starting_epoch()) {
         return Some(Decision::wait(WaitReason::NewerState));
+    }
+    if let Some(decision) = revert::decide(view, &me, server) {
+        return Some(decision);
     }
     let (cutover, epoch) = (view.state.cutover.as_deref(), view.state.epoch());
     match (frozen, cutover, epoch) {
@@ -179,14 +182,6 @@ pub(crate) fn decide(view: &View<'_>) -> Option<Decision> {
             report_shutdown(view, cutover)
         }
         _ => None,
-    }
-}
-
-/// The cutover for which the local directory is reserved, or may have been since the last probe.
-fn frozen_for(view: &View<'_>) -> Option<u64> {
-    match view.running {
-        Some(Action::Cutover { id, task: CutoverTask::Freeze }) => Some(*id),
-        _ => view.server()?.frozen,
     }
 }
 
@@ -288,12 +283,6 @@ fn enter_epoch(view: &View<'_>, epoch: &Epoch, me: &MemberId, server: &ServerRep
     })
 }
 
-/// Whether a participant is reachable and has kept its data.
-fn is_available(view: &View<'_>, member: &MemberId) -> bool {
-    view.state.member(member).is_some_and(|m| m.state == MemberState::Voter)
-        && silence(view, member) < view.failure_timeout()
-}
-
 /// Whether to wait until the epoch's first term opens. This member's work would prolong the pause, and a rewind is
 /// possible only in an open term.
 fn defers_to_participants(view: &View<'_>, epoch: &Epoch, me: &MemberId) -> bool {
@@ -301,16 +290,4 @@ fn defers_to_participants(view: &View<'_>, epoch: &Epoch, me: &MemberId) -> bool
         && !view.state.is_in_rules(me)
         && epoch.plan.participants().all(|member| is_available(view, member))
         && view.now.since(view.timers.phase_since) < DEFERRAL_LIMIT
-}
-
-fn promise(term: Term) -> Decision {
-    Decision { promise: Some(term), ..Decision::default() }
-}
-
-fn perform(view: &View<'_>, id: u64, task: CutoverTask) -> Decision {
-    Decision::act(view, Action::Cutover { id, task })
-}
-
-fn update(id: u64, update: CutoverUpdate) -> Change {
-    Change::Cutover(CutoverChange::Update { id, update })
 }

@@ -83,7 +83,9 @@ pub fn next(operation: &Operation, me: &NodeId, members: &BTreeMap<NodeId, Adopt
             .or_else(|| perform(Step::Retire, |has| has < Adoption::Exclusive))
             .unwrap_or(Next::Record(Update::Finish(Outcome::Completed))),
         // A cutover has no coordinator: see module `cutover`.
-        Step::Prepare | Step::Stop | Step::Stage | Step::Start | Step::Finish => Next::WaitForOperator,
+        Step::Prepare | Step::Stop | Step::Stage | Step::Start | Step::Revert | Step::Finish => {
+            Next::WaitForOperator
+        }
         // Roll forward instead: an earlier, unrecorded rotation has already put the new credentials into use.
         Step::RollBack if is_in_use => advance(Step::Distribute),
         Step::RollBack => perform(Step::RollBack, |has| has > Adoption::Absent)

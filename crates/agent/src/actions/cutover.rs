@@ -23,11 +23,19 @@ impl ActionContext {
         let (state, rebuilder) = (self.view.state(), &self.local.rebuilder);
         match (task, recorded(&state, id)) {
             (CutoverTask::Archive, _) => archive_remaining(&self.local, &state).await?,
-            (CutoverTask::Thaw, _) => rebuilder.thaw(id).await?,
+            (CutoverTask::Thaw, _) => {
+                rebuilder.cancel_retraction(id).await?;
+                rebuilder.thaw(id, state.last_upgrade()).await?;
+            }
+            (CutoverTask::Retract, _) => {
+                let is_current = state.cutover_operation().is_some_and(|running| running.step_revision == id);
+                let epoch = state.epoch().filter(|_| is_current);
+                rebuilder.retract(id, epoch.ok_or_else(|| cancelled_error("that step has ended"))?).await?;
+            }
+            (CutoverTask::Uninstall, _) => rebuilder.uninstall(id).await?,
             (CutoverTask::Freeze, Some((plan, previous, _))) => {
                 rebuilder.freeze(id, previous, plan.purpose.is_upgrade()).await?;
             }
-
             (CutoverTask::Convert, Some((CutoverPlan { purpose: Purpose::Upgrade(plan), .. }, ..))) => {
                 // A repeated task may find that `pg_upgrade` has renamed the control file.
                 if self.local_sysid() == Some(state.sysid) {

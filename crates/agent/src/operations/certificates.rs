@@ -40,7 +40,13 @@ pub(super) async fn perform(
             all.signer(ca).ok_or_else(|| no_key(members.me()))?;
             trust(&all.only(ca))
         }
-        Step::AwaitConfirmation | Step::Prepare | Step::Stop | Step::Stage | Step::Start | Step::Finish => {
+        Step::AwaitConfirmation
+        | Step::Prepare
+        | Step::Stop
+        | Step::Stage
+        | Step::Start
+        | Step::Revert
+        | Step::Finish => {
             return Ok(());
         }
         Step::Activate => PeerCall::Renew { by: Some(ca.into()) },

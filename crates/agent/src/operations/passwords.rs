@@ -50,9 +50,13 @@ pub(super) async fn perform(
             }
             Ok(())
         }
-        Step::AwaitConfirmation | Step::Prepare | Step::Stop | Step::Stage | Step::Start | Step::Finish => {
-            Ok(())
-        }
+        Step::AwaitConfirmation
+        | Step::Prepare
+        | Step::Stop
+        | Step::Stage
+        | Step::Start
+        | Step::Revert
+        | Step::Finish => Ok(()),
         Step::Activate => {
             // The primary goes first, because its roles determine which passwords are valid.
             let (first, rest) = nodes.into_iter().partition(|node| Some(node) == primary);

@@ -11,8 +11,8 @@ use cluster::command::{
 };
 use cluster::election_state::{PendingPromotion, RebuildMethod};
 use cluster::epoch::{
-    Cutover, CutoverChange, CutoverPlan, CutoverUpdate, Epoch, Purpose, RestorePlan, ShutdownPoint,
-    UpgradePlan,
+    Cutover, CutoverChange, CutoverPlan, CutoverUpdate, Epoch, Purpose, RestorePlan, RevertUpdate,
+    ShutdownPoint, UpgradePlan,
 };
 use cluster::incident::{Incident, IncidentSubject};
 use cluster::operation::{OperationChange, OperationKind, Outcome, Step, Update};
@@ -535,8 +535,16 @@ fn cutovers() -> Vec<(&'static str, Value)> {
         CutoverUpdate::RollBack { why: "why".into() },
         CutoverUpdate::Finished { problem: Some("why".into()) },
     ];
+    let reverts = [
+        RevertUpdate::Begin { why: "why".into() },
+        RevertUpdate::Retracted { member: member.clone() },
+        RevertUpdate::Resume,
+    ];
+    let updates =
+        updates.into_iter().chain(reverts.map(|update| CutoverUpdate::Revert { step_revision: 8, update }));
+    let retracted = Some([member.clone()].into());
     let start = CutoverChange::Start { term, plan: Box::new(upgrade.clone()) };
-    let changes = updates.into_iter().map(|update| CutoverChange::Update { id, update }).chain([start]);
+    let changes = updates.map(|update| CutoverChange::Update { id, update }).chain([start]);
     let reason = Reason::EpochBegan(Box::new(upgrade.purpose.clone()));
     let (base, previous) = (Some(at.clone()), Some(at.clone()));
     let state = ClusterState {
@@ -548,7 +556,15 @@ fn cutovers() -> Vec<(&'static str, Value)> {
             base,
             previous,
         })),
-        epochs: vec![Epoch { id: 3, term, at_ms: 9, plan: upgrade, base: at.clone(), previous: at }],
+        epochs: vec![Epoch {
+            id: 3,
+            term,
+            at_ms: 9,
+            plan: upgrade,
+            base: at.clone(),
+            previous: at,
+            retracted,
+        }],
         history: [HistoryEvent { at_ms: 9, revision: 6, term, by: node("n1"), reason }].into(),
         ..ClusterState::default()
     };

@@ -68,7 +68,7 @@ pub(super) async fn follow_cutover(
     globals: &Globals,
 ) -> Result<OperationStatus> {
     globals.print_text(&format!(
-        "Started. Ctrl-C does not stop it. To cancel it before it takes effect, run 'tanist operation cancel {kind}'."
+        "Started. Ctrl-C does not stop it. To cancel it before the new primary starts, run 'tanist operation cancel {kind}'."
     ));
     follow(kind, Some(id), globals).await
 }

@@ -3,6 +3,8 @@
 //! The old term stays open, with a resigned primary, until the epoch begins. The rules of that term stay active too,
 //! so rolling back needs nothing but an ordinary election.
 
+mod revert;
+
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
@@ -46,8 +48,9 @@ pub(super) fn follow_leadership(s: &mut ClusterState, c: &Command, before: Term)
     if s.leadership.term != before && s.is_cutting_over() && !on(Mutant::CutoverOutlivesTerm) {
         s.roll_back_cutover(c.at_ms, &c.by, "the primary failed, or a failover was requested");
     }
-    if s.leadership.phase == Phase::Open && s.cutover_step() == Some(Step::Start) {
+    if s.leadership.phase == Phase::Open && s.is_starting_epoch() {
         advance(s, Step::Finish);
+        super::backup::follow_epoch(s, s.epoch().is_some_and(|epoch| epoch.plan.purpose.is_upgrade()));
     }
 }
 
@@ -56,7 +59,8 @@ pub(super) fn change(s: &mut ClusterState, c: &Command, change: &CutoverChange) 
         CutoverChange::Start { term, plan } => return start(s, c, *term, plan),
         CutoverChange::Update { id, update } => (*id, update),
     };
-    let step = s.cutover_operation().filter(|operation| operation.id == id).ok_or_else(step_ended)?.step;
+    let operation = s.cutover_operation().filter(|operation| operation.id == id).ok_or_else(step_ended)?;
+    let (step, began) = (operation.step, operation.step_revision);
     match (update, step) {
         (CutoverUpdate::Prepared { member, base }, Step::Prepare) => {
             if mark_ready(s, member, base.as_ref())? {
@@ -78,6 +82,9 @@ pub(super) fn change(s: &mut ClusterState, c: &Command, change: &CutoverChange) 
         (CutoverUpdate::Finished { problem }, Step::Finish) => {
             s.end_cutover(c.at_ms, &c.by, Outcome::Completed, problem.clone());
         }
+        (CutoverUpdate::Revert { step_revision, update }, _) if *step_revision == began => {
+            revert::update(s, c, step, update)?;
+        }
         _ => return Err(step_ended()),
     }
     Ok(())
@@ -92,7 +99,7 @@ pub(super) fn cancel(
 ) -> Result<()> {
     let running = s.running_operation(kind).filter(|_| *change == OperationChange::Cancel);
     let (outcome, problem) = match running.ok_or_else(step_ended)?.step {
-        Step::Start => return Err(CommandRefusal::CannotCancel(kind)),
+        Step::Start | Step::Revert => return Err(CommandRefusal::CannotCancel(kind)),
         Step::Finish => (Outcome::Completed, Some("the final maintenance tasks were canceled".into())),
         _ => (Outcome::Canceled, None),
     };
@@ -217,7 +224,8 @@ fn next_epoch(s: &ClusterState, c: &Command) -> Result<(Epoch, SyncRule)> {
     }
     let rule = first_rule(s, &plan)?;
     check_opening_rule(s, &plan.source, &rule)?;
-    Ok((Epoch { id, term: s.leadership.term.next(), at_ms: c.at_ms, plan, base, previous }, rule))
+    let (term, at_ms) = (s.leadership.term.next(), c.at_ms);
+    Ok((Epoch { id, term, at_ms, plan, base, previous, retracted: None }, rule))
 }
 
 /// A rule that requires no fewer acknowledgments than before. If the partners are too few, it also names the
@@ -280,7 +288,6 @@ fn begin_epoch(s: &mut ClusterState, c: &Command, epoch: Epoch, rule: SyncRule) 
     s.note(c, Reason::EpochBegan(Box::new(epoch.plan.purpose.clone())));
     let evidence = epoch.plan.participants().map(|member| member.node.clone()).collect();
     s.note(c, Reason::Elected { leader: leader.node, position: base, evidence, rule, planned: true });
-    super::backup::follow_epoch(s, epoch.plan.purpose.is_upgrade());
     s.epochs.push(epoch);
     s.cutover = None;
     advance(s, Step::Start);

@@ -261,7 +261,7 @@ impl fmt::Display for Reason {
             Self::Incident(incident) => incident.fmt(f),
             Self::Operation(kind, None) => write!(f, "{kind} started"),
             Self::Operation(kind, Some(outcome)) => write!(f, "{kind} ended: {outcome}"),
-            Self::EpochBegan(purpose) => write!(f, "the {purpose} took effect"),
+            Self::EpochBegan(purpose) => write!(f, "starting the new database of the {purpose}"),
             Self::Backup(event) => event.fmt(f),
             Self::Standby(event) => event.fmt(f),
             Self::Invited(n) => write!(f, "one-time join token issued for {n}"),

@@ -1,6 +1,7 @@
 //! Questions about the current epoch and a cutover in progress.
 
 use crate::epoch::{Epoch, Purpose, UpgradePlan};
+use crate::member::{Member, MemberState};
 use crate::mutant::{Mutant, on};
 use crate::operation::{Operation, Step};
 use crate::report::{ServerReport, ServerState};
@@ -16,7 +17,7 @@ impl ClusterState {
         self.epochs.last().filter(is_own).filter(|_| self.standby().is_none())
     }
 
-    /// The last major upgrade that took effect.
+    /// The last major upgrade whose epoch has begun.
     #[must_use]
     pub fn last_upgrade(&self) -> Option<&UpgradePlan> {
         self.epochs.iter().rev().find_map(|epoch| match &epoch.plan.purpose {
@@ -25,7 +26,7 @@ impl ClusterState {
         })
     }
 
-    /// The running major upgrade or restore in place. It outlasts `cutover` by the steps `Start` and `Finish`.
+    /// The running major upgrade or restore in place. It outlasts `cutover`, which ends when the epoch begins.
     #[must_use]
     pub fn cutover_operation(&self) -> Option<&Operation> {
         self.operations.values().find(|operation| operation.kind.is_cutover() && operation.outcome.is_none())
@@ -40,6 +41,21 @@ impl ClusterState {
     #[must_use]
     pub fn is_cutting_over(&self) -> bool {
         matches!(self.cutover_step(), Some(Step::Stop | Step::Stage))
+    }
+
+    /// Whether an epoch has begun, but none of its terms has opened.
+    #[must_use]
+    pub fn is_starting_epoch(&self) -> bool {
+        matches!(self.cutover_step(), Some(Step::Start | Step::Revert))
+    }
+
+    /// Whether all participants of `epoch` have kept their data, and no other member has followed a primary of it.
+    #[must_use]
+    pub fn only_participants_hold(&self, epoch: &Epoch) -> bool {
+        let is_voter = |id| self.member(id).is_some_and(|m| m.state == MemberState::Voter);
+        let has_followed = |m: &Member| matches!(m.state, MemberState::Catchup | MemberState::Voter);
+        let mut holders = self.member_ids().filter(|(_, m)| m.kind.keeps_wal() && has_followed(m));
+        epoch.plan.participants().all(is_voter) && holders.all(|(id, _)| epoch.plan.includes(&id))
     }
 
     /// Whether this cluster had the system identifier `sysid` before a major upgrade.

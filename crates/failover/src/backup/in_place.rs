@@ -116,6 +116,7 @@ mod tests {
             plan: CutoverPlan { purpose, source, partners: BTreeSet::new(), pause_limit_ms: 0 },
             base: ShutdownPoint::default(),
             previous: ShutdownPoint { sysid: 1, lineage, end: Lsn(350) },
+            retracted: None,
         }
     }
 

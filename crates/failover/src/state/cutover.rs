@@ -10,7 +10,7 @@ use cluster::epoch::{CutoverTask, ShutdownPoint};
 pub struct CutoverProgress {
     pub id: u64,
     pub has_archived: bool,
-    /// `Freeze` has succeeded, including its checks.
+    /// `Freeze` or `Retract` has succeeded, including its checks.
     pub has_frozen: bool,
     pub has_staged: bool,
     /// The result of `Convert`.
@@ -37,11 +37,11 @@ impl CutoverProgress {
         match (task, result) {
             (_, Err(why)) => (self.failures, self.error) = (self.failures.saturating_add(1), Some(why)),
             (CutoverTask::Archive, Ok(_)) => self.has_archived = true,
-            (CutoverTask::Freeze, Ok(_)) => self.has_frozen = true,
+            (CutoverTask::Freeze | CutoverTask::Retract, Ok(_)) => self.has_frozen = true,
             (CutoverTask::Convert | CutoverTask::Receive { .. }, Ok(base)) => {
                 (self.has_staged, self.base) = (true, base)
             }
-            (CutoverTask::Install | CutoverTask::Thaw, Ok(_)) => {
+            (CutoverTask::Install | CutoverTask::Uninstall | CutoverTask::Thaw, Ok(_)) => {
                 (self.has_frozen, self.has_staged) = (false, false)
             }
         }

@@ -358,10 +358,10 @@ impl LocalState {
                 }
                 FollowAction::Rewind | FollowAction::Clone => self.rebuilt = term,
             },
-            (Action::Cutover { task: CutoverTask::Install, .. }, _) => {
+            (Action::Cutover { task: CutoverTask::Install | CutoverTask::Uninstall, .. }, _) => {
                 (self.recruited, self.failed_recoveries, self.stranded_by) = (None, 0, None);
                 self.wal.on_replaced();
-                self.failures.remove("follow");
+                self.failures.retain(|kind, _| !["follow", "start", "promote", "recruit"].contains(kind));
             }
             // A server that had to be killed no longer counts as freshly rebuilt.
             (Action::Fence { .. }, _) => self.rebuilt = Term(0),

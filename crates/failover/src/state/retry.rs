@@ -73,7 +73,8 @@ pub fn kind_of(action: &Action) -> &'static str {
         Action::Track { method: FollowAction::Stream | FollowAction::Restart, .. } => "follow-source",
         Action::Track { method: FollowAction::Rewind | FollowAction::Clone, .. } => "rebuild-from-source",
         Action::Stop => "stop",
-        Action::Cutover { task: CutoverTask::Thaw, .. } => "thaw",
+        Action::Cutover { task: CutoverTask::Uninstall | CutoverTask::Thaw, .. } => "thaw",
+        Action::Cutover { task: CutoverTask::Retract, .. } => "retract",
         Action::Cutover { .. } => "cutover",
     }
 }
@@ -98,7 +99,7 @@ pub(crate) fn preempts(action: &Action, running: &Action) -> bool {
             | Action::Recruit { .. }
             | Action::Stop
             | Action::HandOver { .. }
-            | Action::Cutover { task: CutoverTask::Freeze | CutoverTask::Thaw, .. }
+            | Action::Cutover { task: CutoverTask::Freeze | CutoverTask::Retract | CutoverTask::Thaw, .. }
     );
     let protected = matches!(running, Action::Fence { .. } | Action::HandOver { .. });
     let moved = matches!(

@@ -14,6 +14,15 @@ pub struct Frozen {
     pub id: u64,
     /// What probes report, because the files are being changed.
     pub at: ShutdownPoint,
+    #[serde(default)]
+    pub retraction: Option<Retraction>,
+}
+
+/// An attempt to revert an upgrade. Probes report it instead of the cutover and the old database.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Retraction {
+    pub attempt: u64,
+    pub base: ShutdownPoint,
 }
 
 impl Frozen {

@@ -33,7 +33,7 @@ use crate::sql::SqlConnection;
 use crate::version::VersionFeatures;
 
 pub use failure::FailureTracker;
-pub use frozen::Frozen;
+pub use frozen::{Frozen, Retraction};
 pub use last_seen::LastSeen;
 pub use wal_scan::WalScanner;
 

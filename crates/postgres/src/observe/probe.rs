@@ -381,7 +381,9 @@ impl Prober {
     async fn probe_stopped(&self) -> ProbeResult {
         match Frozen::read(&self.pg.site.dir) {
             Ok(None) => {}
-            Ok(Some(Frozen { id, at })) => {
+            Ok(Some(Frozen { id, at, retraction })) => {
+                let (id, at) =
+                    retraction.map_or((id, at), |retraction| (retraction.attempt, retraction.base));
                 let (state, sysid, lineage, end) = (ServerState::Down, at.sysid, at.lineage, at.end);
                 let server = ServerReport {
                     state,

@@ -1,15 +1,17 @@
 //! Stages and installs the data directory of a major upgrade or a restore in place.
 //!
 //! A [`Workspace`] holds the files. `manifest` lets another member stage the same directory, and `install` exchanges
-//! it with the live one. `prepare` and [`PgUpgrade`] build an upgraded directory. `tasks` combines these into the
-//! steps that the controller requests.
+//! it with the live one. `prepare` and [`PgUpgrade`] build an upgraded directory. `tasks` and `revert` combine these
+//! into the steps that the controller requests.
 
+mod findings;
 mod flush;
 mod install;
 mod manifest;
 mod pg_upgrade;
 mod prepare;
 mod private_server;
+mod revert;
 mod tasks;
 #[cfg(test)]
 mod tests;

@@ -407,6 +407,9 @@ impl World {
             report.recovery_failed = s.recovery_failed;
         }
         report.frozen = s.staging.frozen;
+        if let Some(base) = s.staging.retracted() {
+            (report.sysid, report.end) = (base.sysid, base.wal.end());
+        }
         report.missing_extensions.clone_from(&s.missing_extensions);
         // The generation number serves as the process ID.
         report.postmaster_pid = if s.runs() { s.generation } else { 0 };

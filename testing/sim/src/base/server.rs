@@ -152,6 +152,8 @@ pub enum Obstacle {
     Gap,
     /// Replay is paused until the standby restarts with the primary's limits, such as `max_connections`.
     Limits,
+    /// The server does not start with an upgraded directory.
+    Version,
 }
 
 impl Server {

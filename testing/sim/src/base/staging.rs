@@ -16,9 +16,19 @@ pub struct Staging {
     pub is_converting: bool,
     /// `Install` has moved the old directory away.
     pub is_installing: bool,
+    /// The old directory, once `Install` has put an upgraded one in its place.
+    pub replaced: Option<StagedDirectory>,
+    /// The latest attempt to revert an upgrade for which the directory was frozen. It is current while it equals
+    /// `frozen`.
+    pub retraction: Option<u64>,
 }
 
 impl Staging {
+    /// The upgraded directory, while it is frozen for an attempt to revert the upgrade.
+    pub fn retracted(&self) -> Option<&StagedDirectory> {
+        self.directory.as_ref().filter(|_| self.frozen.is_some() && self.frozen == self.retraction)
+    }
+
     pub fn of(&self, id: u64) -> Option<&StagedDirectory> {
         self.directory.as_ref().filter(|directory| directory.id == id)
     }

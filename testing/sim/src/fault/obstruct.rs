@@ -51,8 +51,11 @@ pub(crate) fn epilogue(text: &mut String, seed: u64, everybody: &str) {
 }
 
 fn obstruct(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
-    let (_, obstacle) =
-        OBSTACLES.into_iter().find(|(name, _)| *name == line.word(2)).ok_or("unknown obstacle")?;
+    let (_, obstacle) = OBSTACLES
+        .into_iter()
+        .chain([("version", Obstacle::Version)])
+        .find(|(name, _)| *name == line.word(2))
+        .ok_or("unknown obstacle")?;
     let is_standby =
         |at: &usize| world.hosts[*at].kind == Kind::Data && !world.truth.is_led_by(&world.hosts[*at].name);
     let hosts = match line.word(1) {
@@ -65,7 +68,7 @@ fn obstruct(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
             Obstacle::Login | Obstacle::Gap => world.end_receiver(at),
             Obstacle::Limits if world.hosts[at].server.state != ServerState::Standby => continue,
             Obstacle::Limits => world.hosts[at].server.replay_paused = true,
-            Obstacle::Copy => {}
+            Obstacle::Copy | Obstacle::Version => {}
         }
         world.hosts[at].server.obstacles.insert(obstacle);
     }

@@ -26,6 +26,9 @@ pub const SHARED_POINTS: [&str; 16] = [
 ];
 pub const UPGRADE_POINTS: [&str; 4] = ["convert:1", "convert:2", "receive:1", "receive:2"];
 pub const RESTORE_POINTS: [&str; 1] = ["archive:1"];
+/// The injection points of an upgrade whose new version does not start.
+pub const REVERT_POINTS: [&str; 7] =
+    ["revert", "retract:1", "retract:2", "retracted", "withdrawn", "uninstall:1", "uninstall:2"];
 const ROLLBACK_POINTS: [&str; 3] = ["rolled-back", "thaw:1", "thaw:2"];
 
 /// `scenario`, with cutovers among its faults.
@@ -51,7 +54,12 @@ fn request(text: &mut String, rng: &mut Rng, agents_may_crash: bool) {
     if rng.chance(500) {
         let _ = writeln!(text, "calm\nwait {}ms", rng.range(1000, 6000));
     }
-    let points = [&SHARED_POINTS[..], &UPGRADE_POINTS, &RESTORE_POINTS, &ROLLBACK_POINTS].concat();
+    let mut points = [&SHARED_POINTS[..], &UPGRADE_POINTS, &RESTORE_POINTS, &ROLLBACK_POINTS].concat();
+    if rng.chance(250) {
+        text.push_str("obstruct leader version\n");
+        text.push_str(if rng.chance(500) { "obstruct standbys version\n" } else { "" });
+        points = [&REVERT_POINTS[..], &ROLLBACK_POINTS, &["epoch", "install:1", "install:2"]].concat();
+    }
     for _ in 0..rng.below(4) {
         let (point, node) = (*rng.of(&points), *rng.of(&["it", "it", "leader", "n1", "n2"]));
         let span = rng.range(100, 8000);

@@ -32,6 +32,8 @@ impl World {
                     self.observed.cutover_commands.push(command.clone());
                     if old.epochs.len() < self.truth.epochs.len() {
                         self.remember_epoch();
+                    } else if old.epochs.len() > self.truth.epochs.len() {
+                        self.observed.epoch_base = self.observed.earlier_epoch_base.take();
                     }
                 }
                 Change::Pause => self.observed.paused_at = Some(self.now),
@@ -48,7 +50,8 @@ impl World {
     /// Records the base of a new epoch, and allows the loss of the writes after a restore's target.
     fn remember_epoch(&mut self) {
         let Some(epoch) = self.truth.epoch() else { return };
-        self.observed.epoch_base = super::i16_epoch::base_of(self, epoch).cloned();
+        let base = super::i16_epoch::base_of(self, epoch).cloned();
+        self.observed.earlier_epoch_base = std::mem::replace(&mut self.observed.epoch_base, base);
         let Some(target) = self.repository.target_of(&epoch.plan.purpose) else { return };
         for (number, write) in (0..).zip(&mut self.writes).filter(|(_, write)| write.on.is_some()) {
             write.forfeited = !target.holds(number);

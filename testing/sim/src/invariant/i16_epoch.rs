@@ -1,7 +1,7 @@
 //! I16 Epoch: an epoch begins with the intended commits on enough disks, and no directory of an earlier epoch is
 //! elected or offered for reads (docs/internals/protocol.md, sections 2.7 and 5).
 
-use cluster::command::{Change, MemberState};
+use cluster::command::{Change, Kind, MemberState};
 use cluster::epoch::Epoch;
 use cluster::report::ServerState;
 use cluster::state::Phase;
@@ -25,6 +25,9 @@ pub(super) fn check(world: &World, event: &ObservedEvent) -> Option<String> {
         ObservedEvent::CommandApplied { old, .. } if old.epochs.len() < world.truth.epochs.len() => {
             let epoch = world.truth.epoch()?;
             check_copies(world, epoch).or_else(|| check_first_term(world, old))
+        }
+        ObservedEvent::CommandApplied { old, .. } if old.epochs.len() > world.truth.epochs.len() => {
+            check_withdrawal(world, old.epoch()?)
         }
         ObservedEvent::CommandApplied { command, .. } => match &command.change {
             Change::Elect(ballot) | Change::BeginAndElect(ballot) => {
@@ -52,8 +55,8 @@ fn descends_from(host: &Host, base: &StagedDirectory) -> bool {
 
 fn check_frozen(world: &World, host: &Host) -> Option<String> {
     let id = host.server.staging.frozen?;
-    let has_installed =
-        world.observed.epoch_base.as_ref().is_some_and(|b| b.id == id && descends_from(host, b));
+    let has_installed = host.server.staging.retraction.is_none()
+        && world.observed.epoch_base.as_ref().is_some_and(|b| b.id == id && descends_from(host, b));
     (host.server.runs() || has_installed)
         .then(|| format!("{} is frozen, but runs or has entered the epoch", host.name))
 }
@@ -73,6 +76,17 @@ fn check_copies(world: &World, epoch: &Epoch) -> Option<String> {
     let mut required = world.observed.acked.iter().filter(|write| !world.writes[**write as usize].forfeited);
     let lost = required.find(|write| epoch.plan.purpose.is_upgrade() && !base.wal.holds(**write))?;
     Some(format!("the upgrade loses the acknowledged w{lost}"))
+}
+
+/// An epoch is withdrawn only if every copy of the new database is frozen and equals the base.
+fn check_withdrawal(world: &World, epoch: &Epoch) -> Option<String> {
+    let is_in_use = |host: &&Host| {
+        let is_untouched =
+            host.server.staging.retracted().is_some_and(|base| base.wal.end() == host.server.wal.end());
+        host.server.sysid == epoch.base.sysid && !is_untouched
+    };
+    let host = world.hosts.iter().filter(|host| host.kind == Kind::Data).find(is_in_use)?;
+    Some(format!("the epoch is withdrawn although {} has used the new database", host.name))
 }
 
 fn check_first_term(world: &World, old: &ClusterState) -> Option<String> {

@@ -94,6 +94,8 @@ pub struct Observations {
     pub cutover_commands: Vec<Command>,
     /// The directory with which the current epoch began.
     pub epoch_base: Option<StagedDirectory>,
+    /// The base that applies again if the current epoch is withdrawn.
+    pub earlier_epoch_base: Option<StagedDirectory>,
 }
 
 impl Observations {

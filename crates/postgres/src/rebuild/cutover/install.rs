@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 
 use os::durable;
 
-use super::workspace::{CLEARED, OLD, Workspace, unusable};
+use super::workspace::{CLEARED, COMPLETE, OLD, Workspace, unusable};
 use crate::error::Result;
-use crate::layout::{major_of, tablespace_links, version_directory};
+use crate::layout::{major_of, remove_tree, tablespace_links, version_directory};
 use crate::rebuild::volumes::{entries, is_database_entry, is_wal_entry, name_of, real_path, rename};
 
 const PG_VERSION: &str = "PG_VERSION";
@@ -45,11 +45,42 @@ impl Workspace {
                 self.move_out()?;
                 self.mark(CLEARED, b"")?;
             }
-            if let Some(part) = self.parts().iter().find(|part| !part.exists()) {
-                return Err(unusable(format!("{} is missing. Mount its volume", part.display())));
-            }
+            self.check_volumes()?;
             self.move_in()
         })
+    }
+
+    /// Undoes any part of the installation of an upgrade, and can be repeated like it. The new version's directories
+    /// in the tablespaces remain, and the old control file keeps the name with which no server starts.
+    pub(super) fn uninstall(&self) -> Result<()> {
+        let (live, old) = (self.dir.pgdata(), self.root.join(OLD));
+        self.owner.with_file_permissions(|| {
+            self.check_volumes()?;
+            durable::remove(&self.root.join(COMPLETE))?;
+            if self.root.join(CLEARED).exists() {
+                durable::remove(&live.join(PG_VERSION))?;
+                remove_matching(&live.join("pg_wal"), is_wal)?;
+                remove_matching(&live, |entry| {
+                    is_moved(&old.join(name_of(entry))) || OBSOLETE.contains(&name_of(entry))
+                })?;
+                durable::remove(&self.root.join(CLEARED))?;
+            }
+            for part in self.parts() {
+                let Some(volume) = part.ancestors().nth(2) else { continue };
+                move_matching(&part.join(OLD), volume, |_| true)?;
+            }
+            if old.join("pg_wal").exists() {
+                move_matching(&old.join("pg_wal"), &live.join("pg_wal"), |_| true)?;
+            }
+            move_matching(&old, &live, |entry| !["pg_wal", PG_VERSION].contains(&name_of(entry)))?;
+            move_matching(&old, &live, |entry| name_of(entry) == PG_VERSION)
+        })
+    }
+
+    pub(super) fn check_volumes(&self) -> Result<()> {
+        let missing = self.parts().into_iter().find(|part| !part.exists());
+        missing
+            .map_or(Ok(()), |part| Err(unusable(format!("{} is missing. Mount its volume", part.display()))))
     }
 
     fn move_out(&self) -> Result<()> {
@@ -99,6 +130,17 @@ fn is_moved(staged: &Path) -> bool {
 
 fn is_wal(entry: &Path) -> bool {
     is_wal_entry(entry) && !name_of(entry).starts_with("tanist.")
+}
+
+fn remove_matching(dir: &Path, is_wanted: impl Fn(&Path) -> bool) -> Result<()> {
+    for entry in entries(dir)?.iter().filter(|entry| is_wanted(entry)) {
+        if entry.is_dir() {
+            remove_tree(entry)?;
+        } else {
+            durable::remove(entry)?;
+        }
+    }
+    Ok(durable::sync_dir(dir)?)
 }
 
 fn move_matching(from: &Path, to: &Path, is_wanted: impl Fn(&Path) -> bool) -> Result<()> {

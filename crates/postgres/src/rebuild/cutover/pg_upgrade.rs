@@ -1,13 +1,12 @@
-//! Runs `pg_upgrade --link`, and explains its failures.
+//! Runs `pg_upgrade --link`.
 
-use std::fs::File;
-use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 
 use itertools::Itertools as _;
 use os::sync::Mutex;
 use wal::control_file::ControlFile;
 
+use super::findings::{LINES_MAX, findings, summarize};
 use super::private_server::{PrivateServer, PrivateSockets, isolation};
 use crate::blocking::off_loop;
 use crate::command::watchdog::{STALL_LIMIT, Watchdog};
@@ -15,15 +14,12 @@ use crate::command::{background, watched};
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::programs::Programs;
-use crate::rebuild::volumes::{entries, name_of};
 
 const JOBS_MAX: usize = 8;
 const OLD_OPTIONS: &str = "TANIST_OLD_OPTIONS";
 const NEW_OPTIONS: &str = "TANIST_NEW_OPTIONS";
 /// No server starts with this setting.
 const UNKNOWN_SETTING: &str = "tanist_check_only";
-/// How many lines of the output, and how many of the report files, are quoted in an error.
-const LINES_MAX: usize = 8;
 /// Overrides the defaults of roles and databases.
 const SESSION_OPTIONS: &str =
     "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 -c role=none";
@@ -65,7 +61,11 @@ impl PgUpgrade<'_> {
         let (work, output) = (self.work.to_owned(), self.new_data.join("pg_upgrade_output.d"));
         let read = move || [findings(&output, 2), findings(&work, 0)].concat();
         let found = off_loop(move || Ok(owner.with_file_permissions(read))).await?;
-        let said = found.into_iter().unique().take(LINES_MAX).chain([complaint.lock().join(" "), status]);
+        // A live check begins with an attempt to start the running server, and a failure ends the other jobs.
+        let is_cause =
+            |line: &String| !line.contains(UNKNOWN_SETTING) && !line.contains("administrator command");
+        let causes = found.into_iter().filter(is_cause).unique().take(LINES_MAX);
+        let said = causes.chain([summarize(&complaint.lock()), status]);
         let why = format!(
             "pg_upgrade failed: {}. Correct the cause, and run the upgrade again",
             said.filter(|part| !part.is_empty()).join("; ")
@@ -117,29 +117,4 @@ impl PgUpgrade<'_> {
         args.extend(self.new.differences.upgrade_without_sync.then(|| "--no-sync".into()));
         args
     }
-}
-
-/// The objects that the report files in `dir` list, and the errors in its logs. Other lines of the logs may hold
-/// passwords.
-fn findings(dir: &Path, depth: u32) -> Vec<String> {
-    let mut all = Vec::new();
-    for path in entries(dir).unwrap_or_default() {
-        let lines = File::open(&path)
-            .into_iter()
-            .flat_map(|file| BufReader::new(file).lines().map_while(|line| line.ok()));
-        let error = |line: String| {
-            ["ERROR:  ", "FATAL:  "].iter().find_map(|level| Some(line.split_once(level)?.1.to_string()))
-        };
-        if name_of(&path).ends_with(".txt") {
-            all.extend(lines.take(LINES_MAX).map(|line| line.trim().to_string()));
-        } else if name_of(&path).ends_with(".log") {
-            // A live check begins with an attempt to start the running server.
-            all.extend(
-                lines.filter_map(error).filter(|line| !line.contains(UNKNOWN_SETTING)).take(LINES_MAX),
-            );
-        } else if depth > 0 {
-            all.extend(findings(&path, depth - 1));
-        }
-    }
-    all
 }

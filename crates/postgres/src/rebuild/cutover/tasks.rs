@@ -20,7 +20,7 @@ use crate::rebuild::Rebuilder;
 use crate::rebuild::volumes::rename;
 
 /// Names the new major version once `pg_upgrade` may have changed the old directory.
-const CONVERTING: &str = "converting";
+pub(super) const CONVERTING: &str = "converting";
 
 impl Rebuilder {
     /// Stops the server and reserves its directory. `previous` is where the old primary shut down.
@@ -39,7 +39,7 @@ impl Rebuilder {
             // A shutdown would write all dirty buffers of a database that is being abandoned.
             self.lifecycle.kill_tree().await?;
         }
-        let frozen = Frozen { id, at: previous.clone() };
+        let frozen = Frozen { id, at: previous.clone(), retraction: None };
         let reserve = move || {
             if is_upgrade {
                 check_position(&workspace.dir.pgdata(), &frozen.at)?;
@@ -123,7 +123,8 @@ impl Rebuilder {
     }
 
     /// Makes the frozen directory usable again. An interrupted installation is completed, or else counts as empty.
-    pub async fn thaw(&self, id: u64) -> Result<()> {
+    /// `upgrade` led to the cluster's current version, and may name the directory of its programs.
+    pub async fn thaw(&self, id: u64, upgrade: Option<&UpgradePlan>) -> Result<()> {
         let (workspace, site) = (self.workspace(id).await, &self.pg.site);
         if !Frozen::is_for(&site.dir, id)? {
             return Ok(());
@@ -133,8 +134,9 @@ impl Rebuilder {
         site.guard.kill_tree().await?;
         let undo = move || workspace.owner.with_file_permissions(|| undo_conversion(&workspace));
         self.lifecycle.change_data_dir(undo).await?;
+        let pg_bin = upgrade.and_then(|plan| plan.pg_bin.as_deref());
         if let Some(major) = major_of(&site.dir.pgdata())
-            && let Err(why) = site.programs.select(major, None, site.run_as).await
+            && let Err(why) = site.programs.select(major, pg_bin, site.run_as).await
         {
             tracing::warn!(%why, "the data directory cannot be started");
         }
@@ -155,7 +157,7 @@ impl Rebuilder {
     }
 
     /// The workspace, once a canceled task has stopped changing it.
-    async fn workspace(&self, id: u64) -> Workspace {
+    pub(super) async fn workspace(&self, id: u64) -> Workspace {
         self.lifecycle.wait_for_data_dir().await;
         Workspace::new(&self.pg.site.dir, self.pg.site.run_as, id)
     }
@@ -191,7 +193,7 @@ impl Rebuilder {
 
 /// Proves that the data files of a stopped server have every change up to `at`, and no other. Only the control file
 /// shows that: a standby that lacks one record has files of the same sizes, and would start with corrupt data.
-fn check_position(pgdata: &Path, at: &ShutdownPoint) -> Result<()> {
+pub(super) fn check_position(pgdata: &Path, at: &ShutdownPoint) -> Result<()> {
     let (control, wal) = (ControlFile::read(pgdata)?, wal::scan_end(pgdata, ScanStart::Redo)?);
     let is_flushed = wal.record.is_shutdown_checkpoint() && wal.record.start == control.checkpoint;
     if is_flushed && (control.sysid, control.timeline, wal.end) == (at.sysid, at.lineage.timeline, at.end) {

@@ -103,6 +103,43 @@ fn interrupted_installation_resumes_and_keeps_own_tables_and_configuration() {
 }
 
 #[test]
+fn interrupted_uninstallation_resumes_and_brings_back_the_old_files() {
+    // Each pair interrupts the installation, if at all, and then its reversal.
+    let root = "pgsql_tmp.tanist/pgsql_tmp.7";
+    let obstacles = [
+        (Some(format!("{root}/old/global")), "space/PG_15_1"),
+        (Some("wal/00000003.history".into()), "space/PG_15_1"),
+        (None, "space/PG_15_1"),
+    ];
+    for (first, second) in obstacles {
+        let top = tempfile::tempdir().unwrap();
+        let standby = standby(top.path());
+        let (dir, read) = (standby.dir.dir(), |file| fs::read_to_string(standby.dir.conf(file)).unwrap());
+        standby.unpack().unwrap();
+        mark_complete(&standby);
+        first.iter().for_each(|obstacle| write(dir.join(obstacle).join("file"), ""));
+        assert_eq!(standby.install().is_ok(), first.is_none());
+        first.iter().for_each(|obstacle| fs::remove_dir_all(dir.join(obstacle)).unwrap());
+        write(dir.join(second).join("file"), "");
+        assert!(standby.uninstall().is_err() && !standby.dir.conf("PG_VERSION").exists(), "{first:?}");
+        fs::remove_dir_all(dir.join(second)).unwrap();
+        (0..2).for_each(|_| standby.uninstall().unwrap());
+        assert!(!standby.is_installed() && standby.completed().is_none());
+        standby.discard().unwrap();
+        let old = [
+            TABLES[0].0,
+            TABLES[1].0,
+            "global/pg_control.old",
+            "pg_wal/00000002.history",
+            "pg_wal/tanist.stamp",
+        ];
+        assert_eq!((read("PG_VERSION").trim(), old.map(read)), ("15", ["standby"; 5].map(String::from)));
+        let new = [TABLES[0].1, "global/pg_control", "pg_wal/00000003.history"];
+        assert!(new.iter().all(|file| !standby.dir.conf(file).exists()), "{first:?}");
+    }
+}
+
+#[test]
 fn only_an_unlogged_table_may_be_missing_on_a_standby() {
     for (name, is_accepted) in [("base/5/100_init", true), ("base/5/1000_init", false)] {
         let top = tempfile::tempdir().unwrap();

@@ -17,6 +17,7 @@ use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::programs::Programs;
 use crate::rebuild::cutover::{PgUpgrade, PrivateServer, initdb_like};
+use crate::roles::SUPERUSER;
 use crate::sql::DATABASE;
 
 const COPY_LIMIT: Duration = Duration::from_secs(6 * 3600);
@@ -49,10 +50,14 @@ pub async fn rehearse(
     let (new_data, work) = (&scratch.workspace.pgdata(), &scratch.workspace.scratch());
     let (live, copy) = (&pg.site.dir.pgdata(), &work.join("schema"));
     let superuser = &initdb_like(pg, new, new_data, None).await?;
-    PgUpgrade { old, old_data: live, new, new_data, superuser, work, live_check: true }.run(pg).await?;
+    // `pg_upgrade` connects as the bootstrap superuser. Under another name, that role cannot log in to the live
+    // server without its password, so only the copy is checked.
+    if superuser == SUPERUSER {
+        PgUpgrade { old, old_data: live, new, new_data, superuser, work, live_check: true }.run(pg).await?;
+    }
 
     progress("copying the schema");
-    copy_schema(pg, old, copy).await.map_err(|why| Error::Cutover {
+    copy_schema(pg, old, copy, superuser).await.map_err(|why| Error::Cutover {
         code: "TAN1128",
         why: format!(
             "could not copy the schema for the rehearsal: {}. Correct the cause and repeat the command",
@@ -69,13 +74,15 @@ pub async fn rehearse(
     Ok(began.elapsed() + statistics + transfer)
 }
 
-async fn copy_schema(pg: &Instance, programs: &Programs, pgdata: &Path) -> Result<()> {
+async fn copy_schema(pg: &Instance, programs: &Programs, pgdata: &Path, superuser: &str) -> Result<()> {
     let file = format!("--file={}.sql", pgdata.display());
-    let dump = [&DUMP_OPTIONS[..], &[file.as_str()]].concat();
+    // The dump creates every role except the current one, and `initdb` creates the bootstrap superuser.
+    let role = format!("--role={superuser}");
+    let dump = [&DUMP_OPTIONS[..], &[file.as_str(), role.as_str()]].concat();
     Client::of_member(pg).await?.run("pg_dumpall", DATABASE, &dump, COPY_LIMIT).await?;
-    let superuser = initdb_like(pg, programs, pgdata, None).await?;
+    initdb_like(pg, programs, pgdata, None).await?;
     let server = PrivateServer::start(pg, programs, pgdata, &["-b"]).await?;
-    let client = Client::of_private(pg, &server, programs, &superuser);
+    let client = Client::of_private(pg, &server, programs, superuser);
     client.psql(DATABASE, &[file.as_str(), "--output=/dev/null"], COPY_LIMIT).await?;
     server.stop().await
 }

@@ -12,6 +12,7 @@ use crate::base::network::HostIndex;
 use crate::base::server::SyncStandbyNames;
 use crate::base::staging::{StagedDirectory, Staging};
 use crate::base::wal::{Record, Wal};
+use crate::state::host::Host;
 use crate::world::World;
 
 /// How long `Freeze` lets a standby replay.
@@ -26,7 +27,23 @@ pub(super) fn name_of(task: &CutoverTask) -> &'static str {
         CutoverTask::Receive { .. } => "receive",
         CutoverTask::Install => "install",
         CutoverTask::Thaw => "thaw",
+        CutoverTask::Retract => "retract",
+        CutoverTask::Uninstall => "uninstall",
     }
+}
+
+/// Makes `new` the data directory, and returns the former one under the same ID.
+fn exchange(host: &mut Host, new: StagedDirectory) -> StagedDirectory {
+    let server = &mut host.server;
+    let old = StagedDirectory {
+        id: new.id,
+        sysid: std::mem::replace(&mut server.sysid, new.sysid),
+        wal: std::mem::replace(&mut server.wal, new.wal),
+    };
+    (server.replayed, server.checkpointed) = (server.wal.flushed, server.wal.lineage.timeline);
+    (server.names, server.upstream, server.credential) = (SyncStandbyNames::Placeholder, None, None);
+    (host.promises.sysid, host.ghost.acked) = (server.sysid, None);
+    old
 }
 
 impl World {
@@ -47,7 +64,12 @@ impl World {
                 done()
             }
             CutoverTask::Freeze => self.freeze_directory(at, step, waited, id),
-            CutoverTask::Install | CutoverTask::Thaw if !is_frozen => done(),
+            CutoverTask::Install | CutoverTask::Uninstall | CutoverTask::Thaw if !is_frozen => done(),
+            CutoverTask::Retract => self.retract(at, step, id),
+            CutoverTask::Uninstall => self.end_retraction(at, step, true),
+            CutoverTask::Thaw if host.server.staging.retracted().is_some() => {
+                self.end_retraction(at, step, false)
+            }
             CutoverTask::Thaw => self.thaw_directory(at, step),
             _ if !is_frozen => failed("the directory is not frozen", false),
             _ if host.disk.full => failed("no room", false),
@@ -149,11 +171,49 @@ impl World {
         if step == 0 {
             server.staging.is_installing = true;
         } else {
-            (server.sysid, server.wal) = (staged.sysid, staged.wal);
-            (server.replayed, server.checkpointed) = (server.wal.flushed, server.wal.lineage.timeline);
-            (server.names, server.upstream, server.credential) = (SyncStandbyNames::Placeholder, None, None);
-            server.staging = Staging { directory: server.staging.directory.take(), ..Staging::default() };
-            (host.promises.sysid, host.ghost.acked) = (server.sysid, None);
+            let (directory, kept) = (server.staging.directory.take(), server.staging.replaced.take());
+            let old = exchange(host, staged.clone());
+            let replaced =
+                if old.sysid == staged.sysid { kept.filter(|kept| kept.id == id) } else { Some(old) };
+            host.server.staging = Staging { directory, replaced, ..Staging::default() };
+        }
+        StepResult::Step(self.random_duration(ms(2), ms(30)) + self.fsync(at))
+    }
+
+    fn retract(&mut self, at: HostIndex, step: u8, attempt: u64) -> StepResult {
+        match step {
+            0 => self.kill_server(at),
+            1 => {
+                let Some(id) = self.seen_by(at).epoch().map(|epoch| epoch.id) else {
+                    return failed("that step has ended", false);
+                };
+                let host = &mut self.hosts[at];
+                let (staging, records) = (&mut host.server.staging, &host.server.wal.records);
+                let is_untouched = |base: &StagedDirectory| {
+                    let has_old = staging.replaced.as_ref().is_some_and(|old| old.id == id);
+                    staging.frozen.is_some() || (has_old && base.wal.records == *records)
+                };
+                if host.disk.full || !staging.of(id).is_some_and(is_untouched) {
+                    return failed("the directory has changed, or the disk is full", false);
+                }
+                (staging.frozen, staging.retraction) = (Some(attempt), Some(attempt));
+            }
+            _ => return done(),
+        }
+        StepResult::Step(self.random_duration(ms(2), ms(30)) + self.fsync(at))
+    }
+
+    fn end_retraction(&mut self, at: HostIndex, step: u8, is_withdrawn: bool) -> StepResult {
+        let host = &mut self.hosts[at];
+        let Some(id) = host.server.staging.retracted().map(|base| base.id) else { return done() };
+        if step > 0 {
+            if is_withdrawn {
+                if let Some(old) = host.server.staging.replaced.take().filter(|old| old.id == id) {
+                    exchange(host, old);
+                }
+                host.server.staging = Staging::default();
+            }
+            host.server.staging.frozen = Some(id);
         }
         StepResult::Step(self.random_duration(ms(2), ms(30)) + self.fsync(at))
     }

@@ -149,7 +149,7 @@ impl World {
         (s.sysid, s.backlog.copy, s.backlog.redo) = (sysid, 0, 0);
         if how == RebuildMethod::Clone {
             s.obstacles.clear();
-            s.staging.directory = None;
+            (s.staging.directory, s.staging.replaced) = (None, None);
         }
         (s.checkpointed, s.recovery_failed) = (checkpointed, false);
         s.state = ServerState::Down;

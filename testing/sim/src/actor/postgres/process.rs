@@ -50,7 +50,9 @@ impl World {
         if host.paused {
             return self.after(ms(50), SimEvent::Ready(at, generation));
         }
-        if host.disk.full {
+        if host.disk.full
+            || (host.server.has_any(&[Obstacle::Version]) && host.server.staging.replaced.is_some())
+        {
             return self.kill_server(at);
         }
         if host.server.has_any(&[Obstacle::Directory, Obstacle::Damage]) {

@@ -9,7 +9,7 @@ mod raft;
 use std::sync::Arc;
 
 use cluster::command::{Change, Command};
-use cluster::epoch::{CutoverChange, CutoverUpdate};
+use cluster::epoch::{CutoverChange, CutoverUpdate, RevertUpdate};
 use cluster::{ClusterState, CommandRefusal, NodeId};
 use failover::ControllerEvent;
 
@@ -149,6 +149,9 @@ impl World {
             self.counts.epochs += 1;
             self.reach(InjectionPoint { what: "epoch", step: 0 }, at.unwrap_or(0));
         }
+        if old.epochs.len() > self.truth.epochs.len() {
+            self.reach(InjectionPoint { what: "withdrawn", step: 0 }, at.unwrap_or(0));
+        }
         self.reach(InjectionPoint { what: kind, step: 0 }, at.unwrap_or(0));
         Ok(())
     }
@@ -254,6 +257,9 @@ pub fn kind_of(change: &Change) -> &'static str {
             CutoverUpdate::Staged { .. } => "staged",
             CutoverUpdate::RollBack { .. } => "rolled-back",
             CutoverUpdate::Finished { .. } => "finished",
+            CutoverUpdate::Revert { update: RevertUpdate::Begin { .. }, .. } => "revert",
+            CutoverUpdate::Revert { update: RevertUpdate::Retracted { .. }, .. } => "retracted",
+            CutoverUpdate::Revert { update: RevertUpdate::Resume, .. } => "resumed",
         },
     }
 }
