@@ -65,5 +65,6 @@ mod upgrade;
 mod upgrade_checks;
 mod virtual_ip;
 mod wal_witness;
+mod warming;
 mod worst;
 mod writable;

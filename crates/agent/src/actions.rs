@@ -10,4 +10,5 @@ pub(crate) mod shutdown;
 pub(crate) mod slot_copies;
 mod standby_cluster;
 pub(crate) mod vip;
+mod warming;
 mod witness;

@@ -225,6 +225,8 @@ pub enum StorageCall {
     },
     /// Returns the primary's `postgres::unlogged::UnloggedReport`.
     UnloggedTables,
+    /// Loads these pages into the receiver's caches. Returns `null`.
+    LoadPages(Vec<postgres::warming::PageGroup>),
 }
 
 /// Identifies a CA.

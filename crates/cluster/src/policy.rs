@@ -114,6 +114,11 @@ settings! {
         /// Limits: 100 to 30000.
         switchover_grace_ms: u64 = GRACE_DEFAULT_MS, level: 5, applies: "at the next switchover",
             hint: "time for open transactions to finish";
+        /// Longest time for which the target of a switchover loads the primary's cached pages, before clients are held. A
+        /// request that omits this key leaves it unchanged.
+        /// Limits: at most 3600, or 0 to switch without loading pages.
+        switchover_warming_s: u32 = 30, level: 5, applies: "at the next switchover",
+            hint: "time to load the target's cache; 0: off";
         /// Names of the standalone proxies that may log in as any role, to keep their clients connected after a password
         /// change. `*` matches every name. A request that omits this key leaves it unchanged.
         /// Limits: 100 names.
@@ -238,6 +243,9 @@ impl Settings {
             return Err("clone_rate_mb must be between 1 and 1024, or 0 for no limit");
         }
         check_grace(self.switchover_grace_ms)?;
+        if self.switchover_warming_s > 3600 {
+            return Err("switchover_warming_s must be at most 3600, or 0 to switch without loading pages");
+        }
         let is_name = |name: &String| name == "*" || NodeId::new(name).is_ok();
         if self.trusted_proxies.len() > 100 || !self.trusted_proxies.iter().all(is_name) {
             return Err(

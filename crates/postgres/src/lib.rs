@@ -13,7 +13,7 @@
 //! | `rebuild` | `initdb`, `pg_rewind`, re-cloning, catching up from the archive, [`cutover`] |
 //! | `lifecycle` | Start, stop, following a primary, promotion |
 //! | `replication` | Slots, synchronous standbys, connections to upstream servers |
-//! | `settings`, `archive` | Reloads, validation and roles; WAL archiving across failovers |
+//! | `settings`, `archive`, [`warming`] | Reloads, validation and roles; WAL archiving across failovers; loading a standby's cache |
 //! | `instance` | The handle on the server's files, processes and SQL; the end of its WAL |
 //! | [`config`], [`sql`], [`command`], [`layout`], [`version`], ... | Stateless building blocks |
 //!
@@ -39,6 +39,7 @@ mod server;
 mod settings;
 pub mod sql;
 pub mod version;
+pub mod warming;
 pub mod witness;
 
 pub use archive::{ArchivePosition, Archiver, PausedArchiver};

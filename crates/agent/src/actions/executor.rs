@@ -114,7 +114,10 @@ impl ActionContext {
             Action::Fence { term } => self.fence(*term).await?,
             Action::Recruit { term } => return self.recruit(*term).await.map(ActionOutcome::Recruited),
             Action::HandOver { term } => self.hand_over(*term).await?,
-            Action::Prepare { .. } => self.local.pg.prepare(|p| self.report_progress(p)).await?,
+            Action::Prepare { .. } => {
+                self.warm_target().await;
+                self.local.pg.prepare(|p| self.report_progress(p)).await?;
+            }
             Action::FastForward { term, holder, timeline, from, to } => {
                 let (holder, timeline) = (holder.clone(), *timeline);
                 let range = WalRange { holder, timeline, from: *from, to: *to };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use host_config::HostConfig;
-use postgres::{LocalServer, unlogged};
+use postgres::{LocalServer, unlogged, warming};
 use serde_json::json;
 use tokio::runtime::Handle;
 
@@ -29,6 +29,7 @@ pub(super) async fn answer(
                 let obstacle = local.rebuilder.copy_obstacle(&primary, &replica, may_discard).await?;
                 json!(obstacle.map(|why| why.to_string()))
             }
+            StorageCall::LoadPages(batch) => json!(warming::load(&local.pg, batch).await?),
             StorageCall::UnloggedTables => {
                 json!(unlogged::find(&local.site().dir, local.pg.config().port, UNLOGGED_LIMIT).await?)
             }
