@@ -12,8 +12,8 @@
 //! | `observe` | The probe with its write check, [`volumes`], [`stats`] and [`diagnostics`] |
 //! | `rebuild` | `initdb`, `pg_rewind`, re-cloning, catching up from the archive, [`cutover`] |
 //! | `lifecycle` | Start, stop, following a primary, promotion |
-//! | `replication` | Slots, synchronous standbys, connections to upstream servers |
-//! | `settings`, `archive`, [`warming`] | Reloads, validation and roles; WAL archiving across failovers; loading a standby's cache |
+//! | `replication` | Slots, synchronous standbys, connections to upstream servers, [`warming`] |
+//! | `settings`, `archive` | Reloads, validation and roles; WAL archiving across failovers |
 //! | `instance` | The handle on the server's files, processes and SQL; the end of its WAL |
 //! | [`config`], [`sql`], [`command`], [`layout`], [`version`], ... | Stateless building blocks |
 //!
@@ -39,7 +39,6 @@ mod server;
 mod settings;
 pub mod sql;
 pub mod version;
-pub mod warming;
 pub mod witness;
 
 pub use archive::{ArchivePosition, Archiver, PausedArchiver};
@@ -61,6 +60,7 @@ pub use replication::slot_copies::{LogicalSlot, SlotCopies};
 pub use replication::slots::SlotNeed;
 pub use replication::source::{SourceConnector, SourceCredentials, split_address};
 pub use replication::sync_standbys::SyncStandbys;
+pub use replication::warming;
 pub use secrets::{Keyring, Secrets};
 pub use server::LocalServer;
 pub use settings::ConfigManager;

@@ -7,3 +7,4 @@ pub mod slot_copies;
 pub mod slots;
 pub mod source;
 pub mod sync_standbys;
+pub mod warming;
