@@ -153,7 +153,8 @@ async fn wait_for_new_primary(api: &ApiState, verb: &str, term: u64, candidate: 
         (changed || called_off)
             .then(|| s.leadership.leader.as_ref().filter(|_| changed).map(|l| l.node.clone()))
     };
-    match wait_for_state(api, DONE_LIMIT, over).await {
+    let warming = Duration::from_secs(api.store.state().settings.switchover_warming_s.into());
+    match wait_for_state(api, DONE_LIMIT + warming, over).await {
         Some(Some(now)) if candidate.is_none_or(|c| *c == now) => {
             let verb = verb.to_lowercase();
             reply(StatusCode::OK, &format!("Successfully {verb}ed over to \"{now}\""))
