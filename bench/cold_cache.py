@@ -22,7 +22,7 @@ from typing import Any
 import processes
 import psycopg2
 from failover import Size, create, rate, read_back, wait_until_healthy
-from machine import machine, say
+from machine import bin_dir, machine, say
 from probe import answer
 from slow_disk import evict, slow_disk
 
@@ -137,6 +137,7 @@ def main() -> int:
         parser.error(f"{args.binary} does not exist; run 'make release'")
     if args.runs < 1:
         parser.error("--runs must be positive")
+    os.environ["PATH"] = f"{bin_dir()}:{os.environ['PATH']}"
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     with contextlib.ExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="tanist-cold.", dir="/var/tmp"))
