@@ -120,7 +120,8 @@ fn upgrade_is_not_reverted_once_a_member_was_promoted() {
 #[test]
 fn random_scenarios_with_cutovers_pass() {
     let mut epochs = 0;
-    for seed in 1..21 {
+    // In seed 839, a member is removed during its clone, and another standby then needs one.
+    for seed in (1..21).chain([839]) {
         let (plain, option) = if seed % 10 == 0 {
             (sim::generate_with_proxies(seed), " --front")
         } else {

@@ -88,8 +88,10 @@ pub(crate) fn held_back(view: &View<'_>) -> Option<WaitReason> {
     if let Some(fault) = view.me.volumes.iter().find(is_device_fault) {
         return Some(WaitReason::Retry { what: "clone", why: fault.to_string() });
     }
+    // A member that was removed during its clone never finishes it.
     let is_cloning = |r: &&Report| {
         r.promises.rebuilding.is_some()
+            && view.state.member(&r.member).is_some_and(|m| m.state != MemberState::Removed)
             && (r.progress.is_some() || r.server.as_ref().is_some_and(|s| s.trouble.is_none()))
     };
     let none_streams = !another_streams(view);
