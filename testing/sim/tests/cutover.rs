@@ -96,7 +96,6 @@ fn cluster_is_whole_after_a_fault_in_any_step_of_returning_to_the_old_version() 
             "cut n2 for 3s",
             "maybe failover",
             "maybe pause",
-            "maybe pause",
         ] {
             // The obstacle remains, so only the old version can serve.
             unstartable_upgrade(THREE, &once(fault), &format!("{reached}\nexpect serving within 60s"));
