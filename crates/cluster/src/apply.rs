@@ -93,8 +93,8 @@ impl ClusterState {
             Change::Pause => operator::pause(self, c, true),
             Change::Resume => operator::pause(self, c, false),
             Change::SetSettings { settings, from } => {
-                member_parameters::check(self, settings)?;
-                operator::settings(self, c, settings, *from)
+                let settings = member_parameters::admit(self, settings)?;
+                operator::settings(self, c, &settings, *from)
             }
             Change::SetTags { node, tags } => operations::set_tags(self, c, node, tags),
             Change::Maintain { node, on } => operations::maintain(self, c, node, *on),

@@ -2,7 +2,7 @@
 
 mod common;
 
-use cluster::command::{Change, Invitation, Tags};
+use cluster::command::{Change, Invitation, MemberState, Tags};
 use cluster::plan::Task;
 use cluster::{ClusterState, CommandRefusal, Durability, Reason, Settings};
 use common::{ask, cluster, code, member, must, node, three};
@@ -96,6 +96,23 @@ fn previous_settings_are_kept_and_concurrent_edits_are_refused() {
         s = must(&s, "n1", set(with(&format!("{}MB", i + 10)), since));
     }
     assert_eq!(s.old_settings.len(), cluster::state::OLD_SETTINGS_MAX);
+}
+
+#[test]
+fn settings_that_were_read_before_a_member_was_removed_are_accepted_without_its_parameters() {
+    let set = |settings: &Settings| Change::SetSettings { settings: Box::new(settings.clone()), from: None };
+    let s = must(&three(), "n1", Change::Raise { level: 5 });
+    let mut read = s.settings.clone();
+    read.member_parameters.insert(node("n3"), [("work_mem".into(), "8MB".into())].into());
+    let mut s = must(&s, "n1", set(&read));
+    s.members.get_mut(&node("n3")).unwrap().state = MemberState::Removed;
+    let s = must(&s, "n1", Change::Reload);
+    assert_eq!(ask(&s, "n1", set(&read)), Err(CommandRefusal::NoSuchNode(node("n3"))));
+    read.clone_rate_mb = 7;
+    let stored = must(&s, "n1", set(&read)).settings;
+    assert_eq!((stored.clone_rate_mb, stored.member_parameters.len()), (7, 0));
+    read.member_parameters.insert(node("n9"), [("work_mem".into(), "8MB".into())].into());
+    assert_eq!(ask(&s, "n1", set(&read)), Err(CommandRefusal::NoSuchNode(node("n9"))));
 }
 
 #[test]

@@ -7,16 +7,25 @@ use crate::policy::Settings;
 use crate::refused::CommandRefusal;
 use crate::state::ClusterState;
 
-pub(super) fn check(s: &ClusterState, settings: &Settings) -> Result<(), CommandRefusal> {
-    for node in settings.member_parameters.keys() {
-        let member = s.members.get(node).filter(|m| m.state != MemberState::Removed);
-        if member.ok_or_else(|| CommandRefusal::NoSuchNode(node.clone()))?.kind != Kind::Data {
+/// Returns the settings to store. A removal completes in the background, so a client may have read `asked` just
+/// before. The parameters of a removed member are therefore ignored, unless they are the only change.
+pub(super) fn admit(s: &ClusterState, asked: &Settings) -> Result<Settings, CommandRefusal> {
+    let (mut settings, mut removed) = (asked.clone(), None);
+    for node in asked.member_parameters.keys() {
+        let member = s.members.get(node).ok_or_else(|| CommandRefusal::NoSuchNode(node.clone()))?;
+        if member.state == MemberState::Removed {
+            settings.member_parameters.remove(node);
+            removed = Some(node);
+        } else if member.kind != Kind::Data {
             return Err(CommandRefusal::BadSettings(format!(
                 "{node} is a witness and has no PostgreSQL parameters"
             )));
         }
     }
-    Ok(())
+    match removed {
+        Some(node) if settings == s.settings => Err(CommandRefusal::NoSuchNode(node.clone())),
+        _ => Ok(settings),
+    }
 }
 
 /// Drops the parameters of removed members. Earlier revisions lose them too, so that they can still be restored,

@@ -154,9 +154,11 @@ pub(crate) async fn change(
     let change = Change::SetSettings { settings: Box::new(settings.clone()), from };
     // Check locally first, so that the members are not called for a change that the store would refuse.
     let command = Command { at_ms: clock::unix_ms(), by: api.config.name.clone(), change: change.clone() };
-    before
+    let expected = before
         .apply(&command)
         .map_err(|why| conflict(why.code(), &scrubbed(why.to_string(), &settings), UNCHANGED))?;
+    // The store ignores the parameters of removed members.
+    settings.member_parameters = expected.settings.member_parameters;
     let mut validation = validate_on_members(&api.dispatcher, &before, &settings).await;
     let were_in_force = before.old_settings.iter().any(|old| old.settings == settings);
     require_accepted(&validation, &settings, were_in_force)?;
