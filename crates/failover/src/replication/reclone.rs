@@ -88,10 +88,8 @@ pub(crate) fn held_back(view: &View<'_>) -> Option<WaitReason> {
     if let Some(fault) = view.me.volumes.iter().find(is_device_fault) {
         return Some(WaitReason::Retry { what: "clone", why: fault.to_string() });
     }
-    // A member that was removed during its clone never finishes it.
     let is_cloning = |r: &&Report| {
         r.promises.rebuilding.is_some()
-            && view.state.member(&r.member).is_some_and(|m| m.state != MemberState::Removed)
             && (r.progress.is_some() || r.server.as_ref().is_some_and(|s| s.trouble.is_none()))
     };
     let none_streams = !another_streams(view);
@@ -133,6 +131,7 @@ fn another_streams(view: &View<'_>) -> bool {
 fn other_standbys<'a>(view: &'a View<'_>) -> impl Iterator<Item = &'a Report> {
     let counts = |(id, m): &(MemberId, &Member)| {
         m.kind.keeps_wal()
+            && m.state != MemberState::Removed
             && (m.acknowledges() || m.may_stand_in())
             && id.node != view.me.node
             && view.other_leader().is_some_and(|l| l != id && view.state.zone_allows(&l.node, &id.node))
