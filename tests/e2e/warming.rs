@@ -1,13 +1,22 @@
-//! Before a switchover, the target loads the pages that the primary has cached.
+//! Standbys load the pages that the primary has cached: the target before a switchover, and all in the background.
 
-use playground::layout::PlannedNode;
+use std::path::PathBuf;
+use std::process::Command;
 
-use crate::harness::{TestCluster, end_without_client_errors, local_sql, run_test, tanist};
+use playground::layout::{ClusterOptions, PlannedNode};
+
+use crate::harness::{TestCluster, end_without_client_errors, local_sql, run_test, tanist, wait_until};
 
 /// A restart empties the shared buffers, into which replay has loaded these tables.
 const TABLES: &str = "CREATE EXTENSION pg_buffercache;
     CREATE TABLE \"hot table\" AS SELECT n, repeat('x', 200) AS note FROM generate_series(1, 40000) n;
     CREATE TABLE unread AS TABLE \"hot table\"";
+/// Without this language, the primary cannot call the library of `pg_buffercache`.
+const HIDE_MODULE: &str = "ALTER LANGUAGE c RENAME TO hidden";
+/// Changes enough of the primary's buffers to cause a new list.
+const FILLER: &str = "CREATE TABLE filler (n int, note text) WITH (fillfactor = 10);
+    INSERT INTO filler SELECT n, repeat('x', 600) FROM generate_series(1, 2500) n";
+const HOT: &str = "\"hot table\"";
 const OBJECTS: &str = "SELECT (SELECT count(*) FROM pg_proc), (SELECT count(*) FROM pg_extension)";
 
 fn cached_percent(cluster: &TestCluster, node: &PlannedNode, table: &str) -> u32 {
@@ -18,32 +27,89 @@ fn cached_percent(cluster: &TestCluster, node: &PlannedNode, table: &str) -> u32
     local_sql(cluster, node, &query).unwrap().parse().unwrap()
 }
 
+/// Creates the tables, and restarts all servers.
+async fn begin_cold(cluster: &TestCluster) {
+    let primary = cluster.leader().await;
+    // Frozen pages are not written again, so that replay has no reason to load them.
+    for statement in [TABLES, "VACUUM (FREEZE, ANALYZE)", "CHECKPOINT"] {
+        local_sql(cluster, &primary, statement).unwrap();
+    }
+    tanist(cluster, &["settings", "set", "switchover_warming_s=0", "background_warming_mb=0"]);
+    tanist(cluster, &["restart"]);
+    cluster.whole().await;
+}
+
 #[test]
 fn switchover_target_has_the_pages_that_the_primary_was_reading() {
     run_test(async {
-        let (cluster, hot) = (TestCluster::begin_behind_proxy("warming").await, "\"hot table\"");
+        let cluster = TestCluster::begin_behind_proxy("warming").await;
         let run = |node: &PlannedNode, query: &str| local_sql(&cluster, node, query).unwrap();
-        // Frozen pages are not written again, so that replay has no reason to load them.
-        for statement in [TABLES, "VACUUM (FREEZE, ANALYZE)", "CHECKPOINT"] {
-            run(&cluster.leader().await, statement);
-        }
-        tanist(&cluster, &["settings", "set", "switchover_warming_s=0"]);
-        tanist(&cluster, &["restart"]);
-        cluster.whole().await;
-        for (limit, expected) in [("0", 0), ("60", 100)] {
+        begin_cold(&cluster).await;
+        for (limit, setup, expected) in [("0", "", 0), ("60", "", 100), ("60", HIDE_MODULE, 100)] {
             tanist(&cluster, &["settings", "set", &format!("switchover_warming_s={limit}")]);
             let (primary, mut standbys) = (cluster.leader().await, cluster.stage.plan.data_nodes());
             let is_cold =
-                |node: &&PlannedNode| node.name != primary.name && cached_percent(&cluster, node, hot) == 0;
+                |node: &&PlannedNode| node.name != primary.name && cached_percent(&cluster, node, HOT) == 0;
             let target = standbys.find(is_cold).unwrap();
-            run(&primary, &format!("SELECT count(*) FROM {hot}"));
-            assert_eq!(cached_percent(&cluster, &primary, hot), 100);
+            run(&primary, &format!("{setup}; SELECT pg_stat_reset()"));
+            run(&primary, &format!("SELECT count(*) FROM {HOT}"));
+            assert_eq!(cached_percent(&cluster, &primary, HOT), 100);
+            let is_counted = format!("SELECT pg_stat_get_blocks_fetched('{HOT}'::regclass) > 0");
+            wait_until(|| run(&primary, &is_counted) == "t", "the statistics").await;
             let objects = run(&primary, OBJECTS);
             tanist(&cluster, &["switchover", "--to", target.name.as_str()]);
-            assert_eq!([hot, "unread"].map(|table| cached_percent(&cluster, target, table)), [expected, 0]);
+            assert_eq!([HOT, "unread"].map(|table| cached_percent(&cluster, target, table)), [expected, 0]);
             assert_eq!(run(target, OBJECTS), objects);
             cluster.whole().await;
         }
+        end_without_client_errors(cluster).await;
+    });
+}
+
+fn file_of(cluster: &TestCluster, node: &PlannedNode, table: &str) -> PathBuf {
+    let query = format!("SELECT current_setting('data_directory') || '/' || pg_relation_filepath('{table}')");
+    local_sql(cluster, node, &query).unwrap().into()
+}
+
+/// The share of `table` that is in the operating system's cache.
+fn resident_percent(cluster: &TestCluster, node: &PlannedNode, table: &str) -> u64 {
+    let file = file_of(cluster, node, table);
+    let output = Command::new("fincore").args(["-bn", "-o", "RES"]).arg(&file).output().unwrap();
+    let bytes: u64 = String::from_utf8_lossy(&output.stdout).trim().parse().unwrap();
+    bytes * 100 / file.metadata().unwrap().len()
+}
+
+fn evict(cluster: &TestCluster, node: &PlannedNode, table: &str) {
+    let file = std::fs::File::open(file_of(cluster, node, table)).unwrap();
+    file.sync_all().unwrap();
+    nix::fcntl::posix_fadvise(&file, 0, 0, nix::fcntl::PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
+    assert_eq!(resident_percent(cluster, node, table), 0);
+}
+
+#[test]
+fn candidates_read_the_primarys_pages_in_the_background_and_keep_their_shared_buffers() {
+    run_test(async {
+        let disk = test_support::temp_dir_on_disk();
+        let on_disk = |options: &mut ClusterOptions| options.dir = disk.path().join("warming");
+        let cluster = TestCluster::begin_behind_proxy_with("background-warming", on_disk).await;
+        begin_cold(&cluster).await;
+        tanist(&cluster, &["settings", "set", "background_warming_mb=16"]);
+        let (primary, candidate) = (cluster.leader().await, cluster.standby().await);
+        let is_third = |node: &&PlannedNode| node.name != primary.name && node.name != candidate.name;
+        let excluded = cluster.stage.plan.data_nodes().find(is_third).unwrap();
+        tanist(&cluster, &["member", "set", excluded.name.as_str(), "--no-failover"]);
+        for (node, table) in [(&candidate, HOT), (&candidate, "unread"), (excluded, HOT)] {
+            evict(&cluster, node, table);
+        }
+        let read = format!("SELECT count(*) FROM {HOT}; {FILLER}");
+        local_sql(&cluster, &primary, &read).unwrap();
+        let objects = local_sql(&cluster, &primary, OBJECTS);
+
+        wait_until(|| resident_percent(&cluster, &candidate, HOT) == 100, "the candidate's cache").await;
+        assert_eq!(cached_percent(&cluster, &candidate, HOT), 0);
+        assert_eq!(resident_percent(&cluster, &candidate, "unread"), 0);
+        assert_eq!(resident_percent(&cluster, excluded, HOT), 0);
+        assert_eq!(local_sql(&cluster, &primary, OBJECTS), objects);
         end_without_client_errors(cluster).await;
     });
 }

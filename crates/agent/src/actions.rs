@@ -1,6 +1,7 @@
 //! Carries out the controller's decisions on this host.
 
 pub(crate) mod archive;
+pub(crate) mod background_warming;
 pub(crate) mod context;
 mod cutover;
 pub(crate) mod executor;

@@ -227,6 +227,8 @@ pub enum StorageCall {
     UnloggedTables,
     /// Loads these pages into the receiver's caches. Returns `null`.
     LoadPages(Vec<postgres::warming::PageGroup>),
+    /// Reads these pages slowly into the receiver's spare memory. Returns whether it had room for them.
+    PrefetchPages(postgres::warming::Prefetch),
 }
 
 /// Identifies a CA.

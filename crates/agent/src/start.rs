@@ -21,7 +21,7 @@ use crate::actions::hooks::HookRunner;
 use crate::actions::routing::RoutePublisher;
 use crate::actions::shutdown::ShutdownHandler;
 use crate::actions::vip::VipLeaseSender;
-use crate::actions::{archive, slot_copies};
+use crate::actions::{archive, background_warming, slot_copies};
 use crate::backups::service::BackupService;
 use crate::base::build;
 use crate::base::cluster_view::ClusterView;
@@ -212,6 +212,7 @@ fn spawn_sync_tasks(dispatcher: &Dispatcher, store: &Store) {
         runtime.spawn(relay::start(config.clone(), peers.clone(), store.clone()));
         runtime.spawn(proxy::keep_file_current(config.clone(), store.clone()));
         runtime.spawn(slot_copies::synchronize(local.clone(), peers.clone(), shared.clone(), me.clone()));
+        runtime.spawn(background_warming::run(local.clone(), peers.clone(), shared.clone(), me.clone()));
     }
 }
 

@@ -119,6 +119,10 @@ settings! {
         /// Limits: at most 3600, or 0 to switch without loading pages.
         switchover_warming_s: u32 = 30, level: 5, applies: "at the next switchover",
             hint: "time to load the target's cache; 0: off";
+        /// Rate in MB/s at which standbys read the primary's cached pages into their spare memory, in preparation for a
+        /// failover. A request that omits this key leaves it unchanged.
+        /// Limits: 1 to 1024, or 0 to turn this off.
+        background_warming_mb: u32 = 16, level: 5, hint: "MB/s to keep the standbys' caches warm; 0: off";
         /// Names of the standalone proxies that may log in as any role, to keep their clients connected after a password
         /// change. `*` matches every name. A request that omits this key leaves it unchanged.
         /// Limits: 100 names.
@@ -136,6 +140,8 @@ settings! {
 
 /// The compatibility level from which a switchover's grace period and `Settings::trusted_proxies` may be set.
 pub const SESSION_LEVEL: u32 = 5;
+/// The compatibility level from which standbys are warmed in the background.
+pub const WARMING_LEVEL: u32 = 5;
 pub const GRACE_DEFAULT_MS: u64 = 1_000;
 
 /// Checks the grace period of a switchover, which must end before the proxy's default hold timeout.
@@ -245,6 +251,9 @@ impl Settings {
         check_grace(self.switchover_grace_ms)?;
         if self.switchover_warming_s > 3600 {
             return Err("switchover_warming_s must be at most 3600, or 0 to switch without loading pages");
+        }
+        if self.background_warming_mb > 1024 {
+            return Err("background_warming_mb must be between 1 and 1024, or 0 to turn warming off");
         }
         let is_name = |name: &String| name == "*" || NodeId::new(name).is_ok();
         if self.trusted_proxies.len() > 100 || !self.trusted_proxies.iter().all(is_name) {

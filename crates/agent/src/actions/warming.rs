@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use cluster::NodeId;
 use cluster::report::Progress;
-use postgres::warming::HotPages;
+use postgres::warming::{BATCH_GROUPS_MAX, HotPages};
 use tokio::time::sleep;
 
 use super::context::ActionContext;
@@ -56,15 +56,15 @@ impl ActionContext {
         let report =
             |percent, detail| self.report_progress(Progress { what: "warming".into(), percent, detail });
         report(None, "listing the cached pages".into());
-        let mut pages = HotPages::open(&self.local.pg, limit).await.map_err(|why| why.to_string())?;
+        let mut pages = HotPages::list(&self.local.pg, limit).await.map_err(|why| why.to_string())?;
         loop {
-            let batch = pages.next_batch().await.map_err(|why| why.to_string())?;
+            let batch = pages.next_batch(BATCH_GROUPS_MAX).await.map_err(|why| why.to_string())?;
             if batch.is_empty() {
                 return Ok(());
             }
             let call = PeerCall::Storage(StorageCall::LoadPages(batch));
             call_agent_within::<()>(&self.peers, address, &call, SLOW_CALL_LIMIT).await?;
-            let (loaded, total) = pages.bytes();
+            let (loaded, total) = (pages.returned_bytes(), pages.total_bytes());
             *loaded_mb = loaded >> 20;
             let percent = u8::try_from(loaded * 100 / total.max(1)).ok();
             report(percent, format!("{loaded_mb} of {} MB loaded on {target}", total >> 20));

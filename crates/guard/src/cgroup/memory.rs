@@ -11,6 +11,12 @@ pub fn limit_bytes() -> Option<u64> {
     limit_in(&own_group("memory")?)
 }
 
+/// The part of `limit_bytes` that is unused, or holds cached files that are not in active use.
+#[must_use]
+pub fn spare_bytes() -> Option<u64> {
+    spare_in(&own_group("memory")?)
+}
+
 /// The lowest limit on huge pages of this size, which do not count toward `limit_bytes`.
 #[must_use]
 pub fn huge_page_limit_bytes(page_kb: u64) -> Option<u64> {
@@ -28,10 +34,20 @@ fn own_group(controller: &str) -> Option<PathBuf> {
 
 fn limit_in(group: &Path) -> Option<u64> {
     // In cgroup v1, this also covers the ancestors that a container cannot see.
-    let stat = read_to_string(group.join("memory.stat")).unwrap_or_default();
-    let inherited =
-        stat.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit ")?.parse().ok());
+    let inherited = statistic(group, "hierarchical_memory_limit ");
     lowest(group, &["memory.max", "memory.high", "memory.limit_in_bytes"]).into_iter().chain(inherited).min()
+}
+
+fn spare_in(group: &Path) -> Option<u64> {
+    // No ancestor uses less than the cgroup itself.
+    let used = lowest(group, &["memory.current", "memory.usage_in_bytes"])?;
+    let inactive = statistic(group, "total_inactive_file ").or_else(|| statistic(group, "inactive_file "));
+    Some(limit_in(group)?.saturating_sub(used.saturating_sub(inactive.unwrap_or(0))))
+}
+
+fn statistic(group: &Path, prefix: &str) -> Option<u64> {
+    let stat = read_to_string(group.join("memory.stat")).ok()?;
+    stat.lines().find_map(|line| line.strip_prefix(prefix)?.parse().ok())
 }
 
 fn lowest(group: &Path, files: &[&str]) -> Option<u64> {
@@ -53,13 +69,33 @@ mod tests {
             ("own/memory.limit_in_bytes=9223372036854771712,memory.limit_in_bytes=7", Some(7)),
             ("own/memory.limit_in_bytes=9,own/memory.stat=rss 1\nhierarchical_memory_limit 3", Some(3)),
         ] {
-            let root = tempfile::tempdir().unwrap();
-            std::fs::create_dir(root.path().join("own")).unwrap();
-            for file in files.split(',').chain(["cgroup.procs=", "own/cgroup.procs="]) {
-                let (name, text) = file.split_once('=').unwrap();
-                std::fs::write(root.path().join(name), format!("{text}\n")).unwrap();
-            }
-            assert_eq!(limit_in(&root.path().join("own")), expected, "{files}");
+            assert_eq!(read_with(files, limit_in), expected, "{files}");
         }
+    }
+
+    #[test]
+    fn only_unused_memory_and_inactive_files_are_spare() {
+        for (files, expected) in [
+            ("own/memory.max=max,own/memory.current=5", None),
+            ("memory.max=20,own/memory.current=15,own/memory.stat=inactive_file 3\nactive_file 9", Some(8)),
+            ("own/memory.high=10,own/memory.current=15", Some(0)),
+            (
+                "own/memory.limit_in_bytes=20,own/memory.usage_in_bytes=20,\
+                 own/memory.stat=inactive_file 1\ntotal_inactive_file 4",
+                Some(4),
+            ),
+        ] {
+            assert_eq!(read_with(files, spare_in), expected, "{files}");
+        }
+    }
+
+    fn read_with(files: &str, read: fn(&Path) -> Option<u64>) -> Option<u64> {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::create_dir(root.path().join("own")).unwrap();
+        for file in files.split(',').chain(["cgroup.procs=", "own/cgroup.procs="]) {
+            let (name, text) = file.split_once('=').unwrap();
+            std::fs::write(root.path().join(name), format!("{text}\n")).unwrap();
+        }
+        read(&root.path().join("own"))
     }
 }

@@ -59,6 +59,12 @@ impl MemoryScope {
     }
 }
 
+/// The memory that this process can fill with cached files, before the kernel evicts any that are in active use.
+pub(crate) fn spare_memory_bytes() -> u64 {
+    let on_host = (meminfo_kb("MemFree:") + meminfo_kb("Inactive(file):")) << 10;
+    on_host.min(memory::spare_bytes().unwrap_or(u64::MAX))
+}
+
 /// Examines the nearest existing directory if `pg_wal` has not been created yet.
 fn wal_volume_mb(pgdata: &Path, blocks: fn(&StatVfs) -> u64) -> u64 {
     let volume = pgdata.join("pg_wal").ancestors().find_map(|dir| statvfs(dir).ok());

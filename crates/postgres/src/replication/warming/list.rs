@@ -1,0 +1,169 @@
+//! Lists the pages that the local server uses most.
+//!
+//! The library of `pg_buffercache` is called through a temporary function, in a transaction that never commits. The
+//! list goes to an unnamed file, so that the transaction ends at once and the agent's memory stays small.
+
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, Seek as _, Write as _};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use itertools::Itertools as _;
+use os::sync::Mutex;
+use rustix::fs::statvfs;
+use tokio_postgres::SimpleQueryRow;
+
+use super::{BATCH_GROUPS_MAX, PageGroup, statistics};
+use crate::blocking::off_loop;
+use crate::error::{Error, Result};
+use crate::instance::Instance;
+use crate::sql::{SqlConnection, read, text};
+
+const WHAT: &str = "list its shared buffers";
+const IS_AVAILABLE: &str =
+    "SELECT EXISTS (SELECT FROM pg_available_extensions WHERE name = 'pg_buffercache')";
+/// Groups the pages by megabyte of their file, and returns the most used groups first. Groups of one database stay
+/// together where possible, because the standby connects to each.
+const DECLARE: &str = "CREATE FUNCTION pg_temp.buffers() RETURNS SETOF record LANGUAGE c
+        AS 'pg_buffercache', 'pg_buffercache_pages';
+    DECLARE hot NO SCROLL CURSOR FOR
+    SELECT database, tablespace, file, string_agg(page::text, ' ' ORDER BY page) AS pages
+    FROM pg_temp.buffers()
+        AS (id int4, file oid, tablespace oid, database oid, fork int2, page int8, dirty bool, uses int2)
+    WHERE fork = 0 AND database <> 0
+    GROUP BY database, tablespace, file, page / 128
+    ORDER BY round(avg(uses)) DESC, database, tablespace, file, page / 128";
+const FETCH: &str = "FETCH 256 FROM hot";
+/// The server's temporary files for the list may take this fraction of the free space.
+const FREE_SPACE_DIVISOR: u64 = 10;
+
+/// A list of pages, the most used first.
+pub struct HotPages {
+    /// Has one `PageGroup` in JSON on each line.
+    file: Arc<Mutex<BufReader<File>>>,
+    directory: PathBuf,
+    returned_bytes: u64,
+    total_bytes: u64,
+}
+
+impl HotPages {
+    /// Lists the shared buffers, or estimates their contents if that is not possible. The server gives up on each
+    /// statement after `limit`.
+    pub async fn list(pg: &Instance, limit: Duration) -> Result<Self> {
+        match Self::from_buffers(pg, limit).await {
+            Ok(Some(pages)) => return Ok(pages),
+            Ok(None) => {}
+            Err(why @ Error::Sql { .. }) => {
+                tracing::info!(%why, "estimating the cached pages from statistics")
+            }
+            Err(why) => return Err(why),
+        }
+        let mut pages = Self::empty(pg).await?;
+        let mut groups = statistics::estimate(pg).await?.peekable();
+        while groups.peek().is_some() {
+            pages.append(groups.by_ref().take(BATCH_GROUPS_MAX).collect()).await?;
+        }
+        pages.rewind().await?;
+        Ok(pages)
+    }
+
+    /// Returns `None` if `pg_buffercache` is not installed on this host.
+    async fn from_buffers(pg: &Instance, limit: Duration) -> Result<Option<Self>> {
+        let sql = SqlConnection::connect(&pg.site.dir, pg.port()).await?;
+        if sql.value(WHAT, IS_AVAILABLE).await? != "t" {
+            return Ok(None);
+        }
+        let pgdata = pg.site.dir.pgdata();
+        let volume =
+            off_loop(move || statvfs(&pgdata).map_err(|e| Error::file("examine", &pgdata)(e.into())));
+        let free_kb = volume.await.map(|volume| volume.f_bavail.saturating_mul(volume.f_frsize) >> 10)?;
+        let begin = format!(
+            "SET statement_timeout = {}; SET temp_tablespaces = ''; SET temp_file_limit = {}; BEGIN; {DECLARE}",
+            limit.as_millis(),
+            i32::try_from(free_kb / FREE_SPACE_DIVISOR).unwrap_or(i32::MAX)
+        );
+        let mut pages = Self::empty(pg).await?;
+        sql.rows(WHAT, &begin).await?;
+        loop {
+            let rows = sql.rows_within(WHAT, FETCH, limit).await?;
+            if rows.is_empty() {
+                pages.rewind().await?;
+                return Ok(Some(pages));
+            }
+            let groups: Option<_> = rows.iter().map(parse_group).collect();
+            pages.append(groups.ok_or_else(|| Error::BadAnswer("invalid list of pages".into()))?).await?;
+        }
+    }
+
+    async fn empty(pg: &Instance) -> Result<Self> {
+        let directory = pg.site.dir.dir().to_path_buf();
+        off_loop(move || {
+            let file =
+                tempfile::tempfile_in(&directory).map_err(Error::file("create a file in", &directory))?;
+            let file = Arc::new(Mutex::new(BufReader::new(file)));
+            Ok(Self { file, directory, returned_bytes: 0, total_bytes: 0 })
+        })
+        .await
+    }
+
+    async fn append(&mut self, groups: Vec<PageGroup>) -> Result<()> {
+        self.total_bytes += groups.iter().map(PageGroup::bytes).sum::<u64>();
+        self.with_file(move |file| {
+            groups.iter().try_for_each(|group| {
+                file.get_mut().write_all((serde_json::to_string(group)? + "\n").as_bytes())
+            })
+        })
+        .await
+    }
+
+    /// Makes the next batch begin with the first page.
+    pub async fn rewind(&mut self) -> Result<()> {
+        self.returned_bytes = 0;
+        self.with_file(BufReader::rewind).await
+    }
+
+    /// Returns an empty batch after the last page.
+    pub async fn next_batch(&mut self, groups: usize) -> Result<Vec<PageGroup>> {
+        let parse = |line: io::Result<String>| io::Result::Ok(serde_json::from_str::<PageGroup>(&line?)?);
+        let batch: Vec<_> =
+            self.with_file(move |file| file.lines().take(groups).map(parse).try_collect()).await?;
+        self.returned_bytes += batch.iter().map(PageGroup::bytes).sum::<u64>();
+        Ok(batch)
+    }
+
+    #[must_use]
+    pub fn returned_bytes(&self) -> u64 {
+        self.returned_bytes
+    }
+
+    #[must_use]
+    pub fn total_bytes(&self) -> u64 {
+        self.total_bytes
+    }
+
+    async fn with_file<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut BufReader<File>) -> io::Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (file, directory) = (self.file.clone(), self.directory.clone());
+        off_loop(move || work(&mut file.lock()).map_err(Error::file("keep a list of pages in", directory)))
+            .await
+    }
+}
+
+fn parse_group(row: &SimpleQueryRow) -> Option<PageGroup> {
+    Some(PageGroup {
+        database: read(row, "database")?,
+        tablespace: read(row, "tablespace")?,
+        file: read(row, "file")?,
+        pages: text(row, "pages")?.split(' ').map(str::parse).try_collect().ok()?,
+    })
+}
+
+/// How many times a shared buffer has received another page. While this stays the same, so do the cached pages.
+pub async fn buffer_allocations(pg: &Instance) -> Result<u64> {
+    let query = "SELECT buffers_alloc FROM pg_stat_bgwriter";
+    let count = pg.shared_sql().await?.value("count its buffer allocations", query).await?;
+    count.parse().map_err(|_| Error::BadAnswer("invalid number of buffer allocations".into()))
+}
