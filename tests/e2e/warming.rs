@@ -34,7 +34,7 @@ async fn begin_cold(cluster: &TestCluster) {
     for statement in [TABLES, "VACUUM (FREEZE, ANALYZE)", "CHECKPOINT"] {
         local_sql(cluster, &primary, statement).unwrap();
     }
-    tanist(cluster, &["settings", "set", "switchover_warming_s=0", "background_warming_mb=0"]);
+    tanist(cluster, &["settings", "set", "switchover_warming_s=0", "background_warming_rate_mb=0"]);
     tanist(cluster, &["restart"]);
     cluster.whole().await;
 }
@@ -93,7 +93,7 @@ fn candidates_read_the_primarys_pages_in_the_background_and_keep_their_shared_bu
         let on_disk = |options: &mut ClusterOptions| options.dir = disk.path().join("warming");
         let cluster = TestCluster::begin_behind_proxy_with("background-warming", on_disk).await;
         begin_cold(&cluster).await;
-        tanist(&cluster, &["settings", "set", "background_warming_mb=16"]);
+        tanist(&cluster, &["settings", "set", "background_warming_rate_mb=16"]);
         let (primary, candidate) = (cluster.leader().await, cluster.standby().await);
         let is_third = |node: &&PlannedNode| node.name != primary.name && node.name != candidate.name;
         let excluded = cluster.stage.plan.data_nodes().find(is_third).unwrap();

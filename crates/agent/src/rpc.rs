@@ -228,7 +228,7 @@ pub enum StorageCall {
     /// Loads these pages into the receiver's caches. Returns `null`.
     LoadPages(Vec<postgres::warming::PageGroup>),
     /// Reads these pages slowly into the receiver's spare memory. Returns whether it had room for them.
-    PrefetchPages(postgres::warming::Prefetch),
+    PrefetchPages(postgres::warming::PrefetchRequest),
 }
 
 /// Identifies a CA.

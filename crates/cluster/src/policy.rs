@@ -122,7 +122,7 @@ settings! {
         /// Rate in MB/s at which standbys read the primary's cached pages into their spare memory, in preparation for a
         /// failover. A request that omits this key leaves it unchanged.
         /// Limits: 1 to 1024, or 0 to turn this off.
-        background_warming_mb: u32 = 16, level: 5, hint: "MB/s to keep the standbys' caches warm; 0: off";
+        background_warming_rate_mb: u32 = 16, level: 5, hint: "MB/s to keep the standbys' caches warm; 0: off";
         /// Names of the standalone proxies that may log in as any role, to keep their clients connected after a password
         /// change. `*` matches every name. A request that omits this key leaves it unchanged.
         /// Limits: 100 names.
@@ -252,8 +252,8 @@ impl Settings {
         if self.switchover_warming_s > 3600 {
             return Err("switchover_warming_s must be at most 3600, or 0 to switch without loading pages");
         }
-        if self.background_warming_mb > 1024 {
-            return Err("background_warming_mb must be between 1 and 1024, or 0 to turn warming off");
+        if self.background_warming_rate_mb > 1024 {
+            return Err("background_warming_rate_mb must be between 1 and 1024, or 0 to turn warming off");
         }
         let is_name = |name: &String| name == "*" || NodeId::new(name).is_ok();
         if self.trusted_proxies.len() > 100 || !self.trusted_proxies.iter().all(is_name) {

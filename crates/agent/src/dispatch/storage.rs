@@ -30,7 +30,7 @@ pub(super) async fn answer(
                 json!(obstacle.map(|why| why.to_string()))
             }
             StorageCall::LoadPages(batch) => json!(warming::load(&local.pg, batch).await?),
-            StorageCall::PrefetchPages(request) => json!(request.run(&local.pg).await?),
+            StorageCall::PrefetchPages(request) => json!(local.prefetcher.run(request).await?),
             StorageCall::UnloggedTables => {
                 json!(unlogged::find(&local.site().dir, local.pg.config().port, UNLOGGED_LIMIT).await?)
             }

@@ -1,4 +1,4 @@
-//! Reads the memory limits of this process's cgroup (v1 or v2), including those of its ancestors.
+//! Reads the memory limits and usage of this process's cgroup (v1 or v2), including those of its ancestors.
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
@@ -11,10 +11,18 @@ pub fn limit_bytes() -> Option<u64> {
     limit_in(&own_group("memory")?)
 }
 
-/// The part of `limit_bytes` that is unused, or holds cached files that are not in active use.
+/// Which memory counts as spare.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Spare {
+    Free,
+    /// Includes the cached files that the kernel would evict first.
+    FreeOrInactive,
+}
+
+/// The least spare memory that the cgroup or any of its ancestors has below its limit.
 #[must_use]
-pub fn spare_bytes() -> Option<u64> {
-    spare_in(&own_group("memory")?)
+pub fn spare_bytes(kind: Spare) -> Option<u64> {
+    spare_in(&own_group("memory")?, kind)
 }
 
 /// The lowest limit on huge pages of this size, which do not count toward `limit_bytes`.
@@ -38,11 +46,15 @@ fn limit_in(group: &Path) -> Option<u64> {
     lowest(group, &["memory.max", "memory.high", "memory.limit_in_bytes"]).into_iter().chain(inherited).min()
 }
 
-fn spare_in(group: &Path) -> Option<u64> {
-    // No ancestor uses less than the cgroup itself.
-    let used = lowest(group, &["memory.current", "memory.usage_in_bytes"])?;
-    let inactive = statistic(group, "total_inactive_file ").or_else(|| statistic(group, "inactive_file "));
-    Some(limit_in(group)?.saturating_sub(used.saturating_sub(inactive.unwrap_or(0))))
+fn spare_in(group: &Path, kind: Spare) -> Option<u64> {
+    let spare = |dir: &Path| {
+        let used = number_in(&dir.join("memory.current"))
+            .or_else(|| number_in(&dir.join("memory.usage_in_bytes")))?;
+        let inactive = statistic(dir, "total_inactive_file ").or_else(|| statistic(dir, "inactive_file "));
+        let inactive = inactive.filter(|_| kind == Spare::FreeOrInactive).unwrap_or(0);
+        Some(limit_in(dir)?.saturating_sub(used.saturating_sub(inactive)))
+    };
+    with_ancestors(group).filter_map(spare).min()
 }
 
 fn statistic(group: &Path, prefix: &str) -> Option<u64> {
@@ -51,9 +63,15 @@ fn statistic(group: &Path, prefix: &str) -> Option<u64> {
 }
 
 fn lowest(group: &Path, files: &[&str]) -> Option<u64> {
-    let groups = group.ancestors().take_while(|dir| dir.join("cgroup.procs").exists());
-    let paths = groups.flat_map(|dir| files.iter().map(|file| dir.join(file)));
-    paths.filter_map(|path| read_to_string(path).ok()?.trim().parse().ok()).min()
+    with_ancestors(group).flat_map(|dir| files.iter().filter_map(|file| number_in(&dir.join(file)))).min()
+}
+
+fn with_ancestors(group: &Path) -> impl Iterator<Item = &Path> {
+    group.ancestors().take_while(|dir| dir.join("cgroup.procs").exists())
+}
+
+fn number_in(file: &Path) -> Option<u64> {
+    read_to_string(file).ok()?.trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -74,22 +92,24 @@ mod tests {
     }
 
     #[test]
-    fn only_unused_memory_and_inactive_files_are_spare() {
+    fn spare_memory_is_that_of_the_fullest_cgroup() {
         for (files, expected) in [
-            ("own/memory.max=max,own/memory.current=5", None),
-            ("memory.max=20,own/memory.current=15,own/memory.stat=inactive_file 3\nactive_file 9", Some(8)),
-            ("own/memory.high=10,own/memory.current=15", Some(0)),
+            ("own/memory.max=max,own/memory.current=5", [None, None]),
+            ("memory.max=20,own/memory.current=15,own/memory.stat=inactive_file 3", [Some(5), Some(8)]),
+            ("memory.max=64,memory.current=60,own/memory.current=10", [Some(4), Some(4)]),
+            ("own/memory.high=10,own/memory.current=15", [Some(0), Some(0)]),
             (
                 "own/memory.limit_in_bytes=20,own/memory.usage_in_bytes=20,\
                  own/memory.stat=inactive_file 1\ntotal_inactive_file 4",
-                Some(4),
+                [Some(0), Some(4)],
             ),
         ] {
-            assert_eq!(read_with(files, spare_in), expected, "{files}");
+            let spare = |kind| read_with(files, |group| spare_in(group, kind));
+            assert_eq!([Spare::Free, Spare::FreeOrInactive].map(spare), expected, "{files}");
         }
     }
 
-    fn read_with(files: &str, read: fn(&Path) -> Option<u64>) -> Option<u64> {
+    fn read_with(files: &str, read: impl Fn(&Path) -> Option<u64>) -> Option<u64> {
         let root = tempfile::tempdir().unwrap();
         std::fs::create_dir(root.path().join("own")).unwrap();
         for file in files.split(',').chain(["cgroup.procs=", "own/cgroup.procs="]) {

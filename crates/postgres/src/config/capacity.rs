@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use cluster::policy::Sizing;
-use guard::cgroup::memory;
+use guard::cgroup::memory::{self, Spare};
 use rustix::fs::{StatVfs, statvfs};
 
 /// How long the agent waits for a measurement.
@@ -59,10 +59,10 @@ impl MemoryScope {
     }
 }
 
-/// The memory that this process can fill with cached files, before the kernel evicts any that are in active use.
-pub(crate) fn spare_memory_bytes() -> u64 {
-    let on_host = (meminfo_kb("MemFree:") + meminfo_kb("Inactive(file):")) << 10;
-    on_host.min(memory::spare_bytes().unwrap_or(u64::MAX))
+/// The memory of this kind that is available to this process, on the host and within its cgroup.
+pub(crate) fn spare_memory_bytes(kind: Spare) -> u64 {
+    let inactive_kb = if kind == Spare::FreeOrInactive { meminfo_kb("Inactive(file):") } else { 0 };
+    ((meminfo_kb("MemFree:") + inactive_kb) << 10).min(memory::spare_bytes(kind).unwrap_or(u64::MAX))
 }
 
 /// Examines the nearest existing directory if `pg_wal` has not been created yet.

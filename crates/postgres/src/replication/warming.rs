@@ -1,7 +1,7 @@
 //! Loads the pages that a primary has in its shared buffers on a standby. Replay loads only pages that are written.
 //!
 //! The primary makes a list of [`HotPages`]. A standby then either [`load`]s them at once, or reads them slowly with
-//! [`Prefetch`]. Neither side needs an extension to be installed in a database.
+//! a [`Prefetcher`]. Neither side needs an extension to be installed in a database.
 
 mod list;
 mod load;
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 pub use list::{HotPages, buffer_allocations};
 pub use load::load;
-pub use prefetch::Prefetch;
+pub use prefetch::{PrefetchRequest, Prefetcher};
 use rustix::fs::{Advice, fadvise};
 use serde::{Deserialize, Serialize};
 
@@ -71,7 +71,7 @@ impl PageGroup {
 
 /// Starts to read a range into the operating system's cache. Errors are ignored, because a relation may have been
 /// truncated, or not yet extended by replay.
-fn announce(file: &File, (offset, bytes): (u64, usize)) {
+fn read_ahead(file: &File, (offset, bytes): (u64, usize)) {
     let _ = fadvise(file, offset, NonZeroU64::new(bytes as u64), Advice::WillNeed);
 }
 

@@ -1,7 +1,7 @@
 //! Lists the pages that the local server uses most.
 //!
 //! The library of `pg_buffercache` is called through a temporary function, in a transaction that never commits. The
-//! list goes to an unnamed file, so that the transaction ends at once and the agent's memory stays small.
+//! list goes to an unnamed file, so that the transaction need not last while standbys read, and the agent stays small.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Seek as _, Write as _};
@@ -9,20 +9,26 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use guard::cgroup::memory::Spare;
 use itertools::Itertools as _;
 use os::sync::Mutex;
 use rustix::fs::statvfs;
+use tokio::runtime::Handle;
 use tokio_postgres::SimpleQueryRow;
 
 use super::{BATCH_GROUPS_MAX, PageGroup, statistics};
 use crate::blocking::off_loop;
+use crate::config::capacity::spare_memory_bytes;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
-use crate::sql::{SqlConnection, read, text};
+use crate::sql::{ANSWER_LIMIT, read, text};
 
 const WHAT: &str = "list its shared buffers";
-const IS_AVAILABLE: &str =
-    "SELECT EXISTS (SELECT FROM pg_available_extensions WHERE name = 'pg_buffercache')";
+/// Returns no row if `pg_buffercache` is not installed on this host.
+const BUFFERS: &str = "SELECT setting FROM pg_settings, pg_available_extensions e
+    WHERE pg_settings.name = 'shared_buffers' AND e.name = 'pg_buffercache'";
+/// Twice the memory that the module allocates for each buffer.
+const BYTES_PER_BUFFER: u64 = 64;
 /// Groups the pages by megabyte of their file, and returns the most used groups first. Groups of one database stay
 /// together where possible, because the standby connects to each.
 const DECLARE: &str = "CREATE FUNCTION pg_temp.buffers() RETURNS SETOF record LANGUAGE c
@@ -40,8 +46,8 @@ const FREE_SPACE_DIVISOR: u64 = 10;
 
 /// A list of pages, the most used first.
 pub struct HotPages {
-    /// Has one `PageGroup` in JSON on each line.
-    file: Arc<Mutex<BufReader<File>>>,
+    /// Has one `PageGroup` in JSON on each line. Only `drop` takes it away.
+    file: Option<Arc<Mutex<BufReader<File>>>>,
     directory: PathBuf,
     returned_bytes: u64,
     total_bytes: u64,
@@ -68,26 +74,31 @@ impl HotPages {
         Ok(pages)
     }
 
-    /// Returns `None` if `pg_buffercache` is not installed on this host.
+    /// Returns `None` if `pg_buffercache` is not installed, or the host lacks the memory for it.
     async fn from_buffers(pg: &Instance, limit: Duration) -> Result<Option<Self>> {
-        let sql = SqlConnection::connect(&pg.site.dir, pg.port()).await?;
-        if sql.value(WHAT, IS_AVAILABLE).await? != "t" {
+        let (sql, pgdata) = (pg.sql().await?, pg.site.dir.pgdata());
+        let buffers = sql.column(WHAT, BUFFERS).await?.pop().and_then(|count| count.parse::<u64>().ok());
+        let (volume, spare_bytes) = off_loop(move || {
+            let volume = statvfs(&pgdata).map_err(|e| Error::file("examine", &pgdata)(e.into()))?;
+            Ok((volume, spare_memory_bytes(Spare::FreeOrInactive)))
+        })
+        .await?;
+        if buffers.is_none_or(|buffers| buffers * BYTES_PER_BUFFER > spare_bytes) {
             return Ok(None);
         }
-        let pgdata = pg.site.dir.pgdata();
-        let volume =
-            off_loop(move || statvfs(&pgdata).map_err(|e| Error::file("examine", &pgdata)(e.into())));
-        let free_kb = volume.await.map(|volume| volume.f_bavail.saturating_mul(volume.f_frsize) >> 10)?;
+        let free_kb = volume.f_bavail.saturating_mul(volume.f_frsize) >> 10;
         let begin = format!(
-            "SET statement_timeout = {}; SET temp_tablespaces = ''; SET temp_file_limit = {}; BEGIN; {DECLARE}",
-            limit.as_millis(),
-            i32::try_from(free_kb / FREE_SPACE_DIVISOR).unwrap_or(i32::MAX)
+            "SET statement_timeout = {limit}; SET idle_in_transaction_session_timeout = {limit};
+            SET temp_tablespaces = ''; SET temp_file_limit = {}; BEGIN; {DECLARE}",
+            i32::try_from(free_kb / FREE_SPACE_DIVISOR).unwrap_or(i32::MAX),
+            limit = limit.as_millis()
         );
         let mut pages = Self::empty(pg).await?;
         sql.rows(WHAT, &begin).await?;
         loop {
-            let rows = sql.rows_within(WHAT, FETCH, limit).await?;
+            let rows = sql.rows_within(WHAT, FETCH, limit + ANSWER_LIMIT).await?;
             if rows.is_empty() {
+                sql.rows(WHAT, "ROLLBACK").await?;
                 pages.rewind().await?;
                 return Ok(Some(pages));
             }
@@ -101,7 +112,7 @@ impl HotPages {
         off_loop(move || {
             let file =
                 tempfile::tempfile_in(&directory).map_err(Error::file("create a file in", &directory))?;
-            let file = Arc::new(Mutex::new(BufReader::new(file)));
+            let file = Some(Arc::new(Mutex::new(BufReader::new(file))));
             Ok(Self { file, directory, returned_bytes: 0, total_bytes: 0 })
         })
         .await
@@ -146,9 +157,19 @@ impl HotPages {
         &self,
         work: impl FnOnce(&mut BufReader<File>) -> io::Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (file, directory) = (self.file.clone(), self.directory.clone());
+        let (file, directory) =
+            (self.file.clone().expect("the list has not been dropped"), self.directory.clone());
         off_loop(move || work(&mut file.lock()).map_err(Error::file("keep a list of pages in", directory)))
             .await
+    }
+}
+
+impl Drop for HotPages {
+    /// Closing the file deletes it, which blocks if the disk hangs.
+    fn drop(&mut self) {
+        if let (Ok(runtime), Some(file)) = (Handle::try_current(), self.file.take()) {
+            runtime.spawn_blocking(move || drop(file));
+        }
     }
 }
 
@@ -164,6 +185,6 @@ fn parse_group(row: &SimpleQueryRow) -> Option<PageGroup> {
 /// How many times a shared buffer has received another page. While this stays the same, so do the cached pages.
 pub async fn buffer_allocations(pg: &Instance) -> Result<u64> {
     let query = "SELECT buffers_alloc FROM pg_stat_bgwriter";
-    let count = pg.shared_sql().await?.value("count its buffer allocations", query).await?;
+    let count = pg.sql().await?.value("count its buffer allocations", query).await?;
     count.parse().map_err(|_| Error::BadAnswer("invalid number of buffer allocations".into()))
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use itertools::Itertools as _;
 
-use super::{FIRST_USER_FILE, PAGE_BYTES, PageGroup, READ_PAGES_MAX, announce};
+use super::{FIRST_USER_FILE, PAGE_BYTES, PageGroup, READ_PAGES_MAX, read_ahead};
 use crate::blocking::off_loop;
 use crate::error::Result;
 use crate::instance::Instance;
@@ -35,7 +35,7 @@ fn read_files(pgdata: &Path, batch: &[PageGroup]) {
     let open = |group: &PageGroup| Some((group.open(pgdata)?, group.byte_ranges()));
     let files: Vec<_> = batch.iter().filter_map(open).collect();
     let reads = || files.iter().flat_map(|(file, ranges)| ranges.iter().map(move |range| (file, *range)));
-    reads().for_each(|(file, range)| announce(file, range));
+    reads().for_each(|(file, range)| read_ahead(file, range));
     let mut buffer = vec![0; READ_PAGES_MAX * PAGE_BYTES as usize];
     for (file, (offset, bytes)) in reads() {
         let _ = file.read_exact_at(&mut buffer[..bytes], offset);

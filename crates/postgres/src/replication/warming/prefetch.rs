@@ -1,68 +1,59 @@
-//! Reads pages slowly into the spare memory of a standby, without disturbing its clients or the writing of WAL.
+//! Reads pages slowly into the operating system's cache on a standby, without disturbing its clients.
 //!
-//! The shared buffers are not used. A page that is only read ahead goes to the kernel's inactive list, which is
-//! evicted before any page that has been read repeatedly.
+//! The shared buffers are not used. While the standby's clients read pages from outside them, only free memory is
+//! filled. Otherwise, the pages may also replace cached files that the kernel considers inactive.
 
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::time::Duration;
 
+use guard::cgroup::memory::Spare;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::{Instant, sleep_until};
 
-use super::{BATCH_GROUPS_MAX, HotPages, PageGroup, announce};
+use super::{BATCH_GROUPS_MAX, HotPages, PageGroup, read_ahead};
 use crate::blocking::off_loop;
-use crate::config::capacity::spare_memory_bytes;
+use crate::config::capacity::{MemoryScope, spare_memory_bytes};
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 
 /// A smaller read counts as this size, because disks limit the number of requests too.
 const READ_BYTES_MIN: usize = 64 << 10;
-/// A write of WAL waits behind at most this many reads.
+/// The size of a burst. Writes of WAL share the disk.
 const READS_AT_ONCE: usize = 4;
-/// Keeps a disk that hangs from occupying another thread with each request.
-static DISK: Semaphore = Semaphore::const_new(1);
+/// This fraction of the memory is left free, because the kernel starts to evict pages before none is left.
+const RESERVE_DIVISOR: u64 = 20;
+const PAGES_READ: &str = "SELECT sum(blks_read) FROM pg_stat_database";
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+/// Fewer pages than this between two samples are attributed to logins and monitoring.
+const CLIENT_PAGES_MIN: u64 = 128;
+/// How long after their last reads the standby's clients count as active.
+const CLIENT_MEMORY: Duration = Duration::from_secs(15 * 60);
 
 /// The next part of a list of pages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Prefetch {
+pub struct PrefetchRequest {
     batch: Vec<PageGroup>,
     /// The size of this batch and of all earlier ones.
-    total_bytes: u64,
+    cumulative_bytes: u64,
     rate_mb: NonZeroU32,
 }
 
-impl Prefetch {
+impl PrefetchRequest {
     /// Takes a batch that lasts at most a second, or four at the lowest rate. Returns `None` after the last page.
     pub async fn next(pages: &mut HotPages, rate_mb: NonZeroU32) -> Result<Option<Self>> {
         let batch = pages.next_batch((rate_mb.get() as usize / 4).clamp(1, BATCH_GROUPS_MAX)).await?;
-        Ok((!batch.is_empty()).then(|| Self { batch, total_bytes: pages.returned_bytes(), rate_mb }))
+        Ok((!batch.is_empty()).then(|| Self { batch, cumulative_bytes: pages.returned_bytes(), rate_mb }))
     }
 
-    /// Returns false, and reads nothing, if the list would take more than three quarters of the spare memory. The
-    /// pages of earlier batches are inactive, and so still count as spare.
-    pub async fn run(self, pg: &Instance) -> Result<bool> {
-        if self.total_bytes > off_loop(|| Ok(spare_memory_bytes())).await? / 4 * 3 {
-            return Ok(false);
-        }
-        for group in &self.batch {
-            for ranges in group.byte_ranges().chunks(READS_AT_ONCE) {
-                let next = Instant::now() + self.duration_of(ranges);
-                let permit = DISK.try_acquire().map_err(|_| Error::Unreachable("its disk is busy".into()))?;
-                let (group, ranges) = (group.clone(), ranges.to_vec());
-                let (pgdata, owner) = (pg.site.dir.pgdata(), pg.site.run_as);
-                off_loop(move || {
-                    if let Some(file) = owner.with_file_permissions(|| group.open(&pgdata)) {
-                        ranges.into_iter().for_each(|range| announce(&file, range));
-                    }
-                    drop(permit);
-                    Ok(())
-                })
-                .await?;
-                sleep_until(next).await;
-            }
-        }
-        Ok(true)
+    /// The pages of earlier batches are inactive, and so must fit too if inactive pages are replaced.
+    fn fits(&self, kind: Spare, spare_bytes: u64, memory_bytes: u64) -> bool {
+        let needed = match kind {
+            Spare::Free => self.batch.iter().map(PageGroup::bytes).sum(),
+            Spare::FreeOrInactive => self.cumulative_bytes,
+        };
+        needed <= spare_bytes.saturating_sub(memory_bytes / RESERVE_DIVISOR)
     }
 
     fn duration_of(&self, ranges: &[(u64, usize)]) -> Duration {
@@ -71,14 +62,119 @@ impl Prefetch {
     }
 }
 
+/// Whether the standby's clients depend on the operating system's cache.
+#[derive(Default)]
+struct ClientReads {
+    pages: u64,
+    sampled: Option<Instant>,
+    seen: Option<Instant>,
+}
+
+impl ClientReads {
+    fn record(&mut self, pages: u64, now: Instant) {
+        if pages.abs_diff(self.pages) >= CLIENT_PAGES_MIN {
+            self.seen = Some(now);
+        }
+        (self.pages, self.sampled) = (pages, Some(now));
+    }
+
+    fn usable_memory(&self, now: Instant) -> Spare {
+        if self.seen.is_some_and(|seen| now - seen < CLIENT_MEMORY) {
+            Spare::Free
+        } else {
+            Spare::FreeOrInactive
+        }
+    }
+}
+
+pub struct Prefetcher {
+    pg: Arc<Instance>,
+    /// Stays locked during I/O, so that a disk that hangs does not take another thread with each request.
+    reads: Arc<Mutex<ClientReads>>,
+}
+
+impl Prefetcher {
+    pub(crate) fn new(pg: Arc<Instance>) -> Self {
+        Self { pg, reads: Arc::default() }
+    }
+
+    /// Returns false, and reads nothing, if there is no room for the pages.
+    pub async fn run(&self, request: PrefetchRequest) -> Result<bool> {
+        let mut reads = self.lock()?;
+        if reads.sampled.is_none_or(|sampled| sampled.elapsed() >= SAMPLE_INTERVAL) {
+            let pages = self.pg.sql().await?.value("count the pages read", PAGES_READ).await?;
+            reads.record(pages.parse().unwrap_or(u64::MAX), Instant::now());
+        }
+        let kind = reads.usable_memory(Instant::now());
+        drop(reads);
+        let memory = off_loop(move || Ok((spare_memory_bytes(kind), MemoryScope::Cgroup.memory_mb() << 20)));
+        if !memory.await.map(|(spare, total)| request.fits(kind, spare, total))? {
+            return Ok(false);
+        }
+        for group in &request.batch {
+            for ranges in group.byte_ranges().chunks(READS_AT_ONCE) {
+                let next = Instant::now() + request.duration_of(ranges);
+                self.read(group.clone(), ranges.to_vec()).await?;
+                sleep_until(next).await;
+            }
+        }
+        Ok(true)
+    }
+
+    async fn read(&self, group: PageGroup, ranges: Vec<(u64, usize)>) -> Result<()> {
+        let (lock, pgdata, owner) = (self.lock()?, self.pg.site.dir.pgdata(), self.pg.site.run_as);
+        off_loop(move || {
+            if let Some(file) = owner.with_file_permissions(|| group.open(&pgdata)) {
+                ranges.into_iter().for_each(|range| read_ahead(&file, range));
+            }
+            drop(lock);
+            Ok(())
+        })
+        .await
+    }
+
+    fn lock(&self) -> Result<OwnedMutexGuard<ClientReads>> {
+        self.reads
+            .clone()
+            .try_lock_owned()
+            .map_err(|_| Error::Unreachable("an earlier read has not ended".into()))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn request(cumulative_mb: u64) -> PrefetchRequest {
+        let batch = vec![PageGroup { database: 5, tablespace: 1, file: 1, pages: (0..128).collect() }];
+        PrefetchRequest {
+            batch,
+            cumulative_bytes: cumulative_mb << 20,
+            rate_mb: NonZeroU32::new(16).unwrap(),
+        }
+    }
+
     #[test]
     fn rate_limits_both_the_bytes_and_the_number_of_reads() {
-        let request = Prefetch { batch: Vec::new(), total_bytes: 0, rate_mb: NonZeroU32::new(16).unwrap() };
-        assert_eq!(request.duration_of(&[(0, 128 << 10); 128]), Duration::from_secs(1));
-        assert_eq!(request.duration_of(&[(0, 8 << 10); 256]), Duration::from_secs(1));
+        assert_eq!(request(1).duration_of(&[(0, 128 << 10); 128]), Duration::from_secs(1));
+        assert_eq!(request(1).duration_of(&[(0, 8 << 10); 256]), Duration::from_secs(1));
+    }
+
+    #[test]
+    fn pages_leave_a_reserve_and_do_not_replace_earlier_batches() {
+        let fits = |kind, spare_mb: u64| request(100).fits(kind, spare_mb << 20, 1000 << 20);
+        assert_eq!([50, 51].map(|mb| fits(Spare::Free, mb)), [false, true]);
+        assert_eq!([149, 150].map(|mb| fits(Spare::FreeOrInactive, mb)), [false, true]);
+    }
+
+    #[test]
+    fn only_free_memory_is_used_while_the_standby_has_readers() {
+        let (mut reads, began) = (ClientReads::default(), Instant::now());
+        let kinds = [(0, 100), (1, 5000), (15, 5010), (16, 5020)].map(|(minutes, pages)| {
+            let now = began + Duration::from_secs(60 * minutes);
+            reads.record(pages, now);
+            reads.usable_memory(now)
+        });
+        assert_eq!(kinds, [Spare::FreeOrInactive, Spare::Free, Spare::Free, Spare::FreeOrInactive]);
     }
 }

@@ -27,7 +27,7 @@ struct Relation {
 }
 
 pub(super) async fn estimate(pg: &Instance) -> Result<impl Iterator<Item = PageGroup> + use<>> {
-    let sql = SqlConnection::connect(&pg.site.dir, pg.port()).await?;
+    let sql = pg.sql().await?;
     let buffers = sql.value(WHAT, BUFFERS).await?.parse().unwrap_or(0);
     let mut relations = Vec::new();
     for database in sql.column(WHAT, DATABASES).await? {
