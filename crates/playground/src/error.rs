@@ -10,7 +10,7 @@ pub enum PlaygroundError {
          specify its bin directory with --pg-bin DIR"
     )]
     NoPostgres,
-    #[error("TAN0702: invalid number of members {0}: a local cluster must have 1 to 7")]
+    #[error("TAN0702: invalid number of members {0}: a local cluster must have 1 to 9")]
     Nodes(u16),
     #[error("TAN0703: could not use directory '{path}': {why}. Specify another with --dir DIR")]
     Directory { path: String, why: String },

@@ -33,7 +33,7 @@ pub(crate) const STOP_LIMIT: Duration = Duration::from_secs(15);
 const SWITCHOVER_STOP_LIMIT: Duration = Duration::from_secs(60);
 /// How long to wait for a killed guard. A process that waits for a hung disk survives SIGKILL.
 const KILL_LIMIT: Duration = Duration::from_secs(10);
-pub(crate) const NODES_MAX: u16 = 7;
+pub(crate) const NODES_MAX: u16 = 9;
 
 /// A marker file that exists while the cluster is being created.
 const UNFINISHED: &str = "unfinished";
