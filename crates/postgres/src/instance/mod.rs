@@ -3,6 +3,7 @@
 mod failure;
 mod frozen;
 mod last_seen;
+mod segment_switch;
 mod wal_scan;
 
 use std::path::PathBuf;
@@ -204,11 +205,14 @@ impl Instance {
     }
 
     /// Runs two checkpoints to shorten the next shutdown. The second writes the pages dirtied during the
-    /// first.
+    /// first. In between, it may begin a new WAL segment, which shortens the start of replication afterward.
     pub async fn prepare(&self, report_progress: impl Fn(Progress)) -> Result<()> {
         let sql = self.sql().await?;
         let twice = async {
             sql.run("run a checkpoint", "CHECKPOINT").await?;
+            if let Err(why) = segment_switch::run(&sql).await {
+                tracing::debug!(%why, "could not begin a new WAL segment");
+            }
             sql.run("run a checkpoint", "CHECKPOINT").await
         };
         self.await_checkpointer(twice, report_progress).await
