@@ -39,13 +39,17 @@ class Size:
     scale: int = 0
     shared_buffers: str = DEFAULT_BUFFERS
     warm_seconds: float = 1.5
+    # Only Tanist supports another number.
+    members: int = 3
+    # How long after the event the load continues, to count the lost seconds.
+    lost_window_seconds: float = 0
 
 
 def create(product: str, size: Size, binary: str, folder: str) -> Any:
     """Starts and fills a cluster. Its `dsn` is the contender's entry point."""
     isolate = os.geteuid() == 0
     if product == "tanist":
-        stage = TanistStage(binary, folder, isolate=isolate, proxy=True)
+        stage = TanistStage(binary, folder, isolate=isolate, proxy=True, members=size.members)
     elif product == "floor":
         stage = FloorStage(folder, isolate, size.shared_buffers)
     else:
@@ -72,8 +76,9 @@ def create(product: str, size: Size, binary: str, folder: str) -> Any:
 
 
 def healthy_primary(stage: Any) -> str | None:
-    """The primary, if it has two quorum standbys. A manager's view can be stale, so PostgreSQL has to agree."""
-    streaming = "select count(*) = 2 from pg_stat_replication where state = 'streaming' and sync_state = 'quorum'"
+    """The primary, if all others are its quorum standbys. A manager's view can be stale, so PostgreSQL has to agree."""
+    streaming = (f"select count(*) = {len(stage.databases) - 1} from pg_stat_replication "
+                 "where state = 'streaming' and sync_state = 'quorum'")
     try:
         name = stage.is_healthy() and stage.leader()
         return str(name) if name and answer(stage.server_dsn(name), streaming)[0] else None
@@ -82,7 +87,7 @@ def healthy_primary(stage: Any) -> str | None:
 
 
 def wait_until_healthy(stage: Any) -> str:
-    """Waits for two streaming quorum standbys, and returns the primary's connection string."""
+    """Waits until all standbys stream, and returns the primary's connection string."""
     leader = wait_until(lambda: healthy_primary(stage), HEALTHY_SECONDS, "healthy", POLL_SECONDS)
     return str(stage.server_dsn(leader))
 
@@ -166,6 +171,7 @@ def measure(size: Size, stage: Any, event: str, probe: Any) -> dict[str, Any]:
         unhealed = {"failed": str(error), "tolerant_s": None, "rejoin_s": None}
         new = wait_until(stage.leader, WRITES_SECONDS, "a primary", POLL_SECONDS)
     healed = time.monotonic()
+    time.sleep(max(0.0, began + size.lost_window_seconds - healed))
 
     resumed = min(ack[1] for ack in probe.acks if ack[1] > began and ack[2] != server)
     pauses = (pair for pair in pairwise(sorted(ack[1] for ack in probe.acks)) if began < pair[1] <= resumed)
@@ -184,6 +190,9 @@ def measure(size: Size, stage: Any, event: str, probe: Any) -> dict[str, Any]:
                                                                time.monotonic()),
               "tps": baseline, "recovered_s": recovered and recovered - start, "tolerant_s": healed - start,
               "start_monotonic_s": start, "rejoin_s": healed - repaired, "old": old, "new": new}
+    if size.lost_window_seconds:
+        share = rate(times, began, began + size.lost_window_seconds) / baseline
+        result["lost_s"] = (1 - share) * size.lost_window_seconds
     if stage.product == "tanist":
         lines = steps.read(stage.document["dir"], old, new, began + epoch)
         result["steps"] = steps.divide(lines, event == "switchover", start + epoch, end + epoch)

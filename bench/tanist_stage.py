@@ -30,14 +30,14 @@ class TanistStage:
 
     product = "tanist"
 
-    def __init__(self, binary, folder, isolate=False, witness=False, pg_bin=None, proxy=False):
+    def __init__(self, binary, folder, isolate=False, witness=False, pg_bin=None, proxy=False, members=3):
         self.binary, self.dir, self.isolate = binary, os.path.join(folder, "playground"), isolate
         self.settings = WITNESS if witness else "defaults"
         self._freezer = None
         self.second_proxy = None
         began = time.monotonic()
         options = ["--isolate"] if isolate else []
-        options += ["--nodes", "2", "--wal-witness"] if witness else []
+        options += ["--nodes", "2", "--wal-witness"] if witness else ["--nodes", str(members)]
         options += ["--pg-bin", pg_bin] if pg_bin else []
         try:
             self.document = self._json("playground", "up", "--dir", self.dir, "--base-port", "0", *options,

@@ -17,6 +17,7 @@ use crate::blocking::off_loop;
 use crate::config::capacity::{MemoryScope, spare_memory_bytes};
 use crate::error::{Error, Result};
 use crate::instance::Instance;
+use crate::sql::{read, text};
 
 /// A smaller read counts as this size, because disks limit the number of requests too.
 const READ_BYTES_MIN: usize = 64 << 10;
@@ -24,10 +25,11 @@ const READ_BYTES_MIN: usize = 64 << 10;
 const READS_AT_ONCE: usize = 4;
 /// This fraction of the memory is left free, because the kernel starts to evict pages before none is left.
 const RESERVE_DIVISOR: u64 = 20;
-const PAGES_READ: &str = "SELECT sum(blks_read) FROM pg_stat_database";
+const PAGES_READ: &str =
+    "SELECT pg_postmaster_start_time() AS started, sum(blks_read) AS pages FROM pg_stat_database";
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// Fewer pages than this between two samples are attributed to logins and monitoring.
-const CLIENT_PAGES_MIN: u64 = 128;
+const CLIENT_PAGES_MIN: u64 = 512;
 /// How long after their last reads the standby's clients count as active.
 const CLIENT_MEMORY: Duration = Duration::from_secs(15 * 60);
 
@@ -65,17 +67,19 @@ impl PrefetchRequest {
 /// Whether the standby's clients depend on the operating system's cache.
 #[derive(Default)]
 struct ClientReads {
+    /// When the server started. Its count also includes the reads of earlier runs, for example as the primary.
+    started: String,
     pages: u64,
     sampled: Option<Instant>,
     seen: Option<Instant>,
 }
 
 impl ClientReads {
-    fn record(&mut self, pages: u64, now: Instant) {
-        if pages.abs_diff(self.pages) >= CLIENT_PAGES_MIN {
+    fn record(&mut self, started: &str, pages: u64, now: Instant) {
+        if started == self.started && pages.abs_diff(self.pages) >= CLIENT_PAGES_MIN {
             self.seen = Some(now);
         }
-        (self.pages, self.sampled) = (pages, Some(now));
+        (self.started, self.pages, self.sampled) = (started.into(), pages, Some(now));
     }
 
     fn usable_memory(&self, now: Instant) -> Spare {
@@ -102,8 +106,11 @@ impl Prefetcher {
     pub async fn run(&self, request: PrefetchRequest) -> Result<bool> {
         let mut reads = self.lock()?;
         if reads.sampled.is_none_or(|sampled| sampled.elapsed() >= SAMPLE_INTERVAL) {
-            let pages = self.pg.sql().await?.value("count the pages read", PAGES_READ).await?;
-            reads.record(pages.parse().unwrap_or(u64::MAX), Instant::now());
+            let rows = self.pg.sql().await?.rows("count the pages read", PAGES_READ).await?;
+            let sample = rows.first().and_then(|row| text(row, "started").zip(read(row, "pages")));
+            let (started, pages) =
+                sample.ok_or_else(|| Error::BadAnswer("invalid number of pages read".into()))?;
+            reads.record(started, pages, Instant::now());
         }
         let kind = reads.usable_memory(Instant::now());
         drop(reads);
@@ -170,9 +177,9 @@ mod tests {
     #[test]
     fn only_free_memory_is_used_while_the_standby_has_readers() {
         let (mut reads, began) = (ClientReads::default(), Instant::now());
-        let kinds = [(0, 100), (1, 5000), (15, 5010), (16, 5020)].map(|(minutes, pages)| {
+        let kinds = [(0, 4000), (1, 5000), (15, 5010), (16, 5020)].map(|(minutes, pages)| {
             let now = began + Duration::from_secs(60 * minutes);
-            reads.record(pages, now);
+            reads.record("noon", pages, now);
             reads.usable_memory(now)
         });
         assert_eq!(kinds, [Spare::FreeOrInactive, Spare::Free, Spare::Free, Spare::FreeOrInactive]);
