@@ -24,7 +24,7 @@ import psycopg2
 from failover import Size, create, rate, read_back, wait_until_healthy
 from machine import bin_dir, machine, say
 from probe import answer
-from slow_disk import evict, slow_disk
+from slow_disk import cached_share, evict, slow_disk
 
 RATIO_MAX = 0.5
 SIZE = Size("cold", scale=30, shared_buffers="640MB")
@@ -35,6 +35,7 @@ ROWS_PER_QUERY = 20
 QUERY_INTERVAL_SECONDS = 0.02
 BASELINE_SECONDS = 5
 WINDOW_SECONDS = 60
+WARMING_SECONDS_MAX = 120
 
 
 class Reader(threading.Thread):
@@ -82,11 +83,25 @@ def cool_standbys(stage: Any) -> None:
     answer(dsn, "select pg_prewarm('pgbench_accounts'), pg_prewarm('pgbench_accounts_pkey')")
 
 
+def wait_for_warming(stage: Any) -> None:
+    """A failure seldom comes just after the standbys have started. The floor has nothing to wait for."""
+    query = "select current_setting('data_directory') || '/' || pg_relation_filepath(relname::text) from pg_class"
+    files = [Path(answer(stage.server_dsn(name), f"{query} where relname = '{relation}'")[0])
+             for name in stage.databases for relation in ("pgbench_accounts", "pgbench_accounts_pkey")
+             if name != stage.leader()]
+    began = time.monotonic()
+    with contextlib.suppress(processes.NotInTime):
+        processes.wait_until(lambda: min(map(cached_share, files)) > 0.99, WARMING_SECONDS_MAX, "warm standbys", 1)
+    say(f"after {time.monotonic() - began:.0f} s, the standbys have {min(map(cached_share, files)):.0%} cached")
+
+
 def lost_seconds(stage: Any, event: str) -> tuple[float, float]:
     """Also returns how long the event took until the promotion."""
     cool_standbys(stage)
     if stage.product == "floor":
         stage.prepare()
+    elif event == "node":
+        wait_for_warming(stage)
     ends: list[float] = []
     old, stopping = stage.leader(), threading.Event()
     readers = [Reader(stage, ends, stopping) for _ in range(CLIENTS)]

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -37,6 +38,11 @@ def slow_disk(folder: str) -> Iterator[None]:
     finally:
         (former / "cgroup.procs").write_text(str(os.getpid()))
         group.rmdir()
+
+
+def cached_share(file: Path) -> float:
+    """The part of `file` that is in the page cache."""
+    return int(subprocess.check_output(["fincore", "-bn", "-o", "RES", file])) / file.stat().st_size
 
 
 def evict(folder: Path) -> None:
