@@ -267,3 +267,19 @@ async fn password_verifiers_reach_neither_the_server_log_nor_the_statistics() {
         assert!(!seen.contains("SCRAM-SHA-256$"), "{seen}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn preparing_for_a_switchover_begins_a_new_wal_segment_only_if_much_of_the_old_one_is_used() {
+    let dir = temp_dir_on_disk();
+    let mut server = TestServer::initdb(&pg_bin(), dir.path(), "n1", 1);
+    server.start();
+    let local = attach(dir.path(), &server).await;
+    let segment = || server.lsn("pg_current_wal_insert_lsn()").0 >> 20;
+    for (bytes, new_segments) in [(100_000, 0), (600_000, 1)] {
+        server.sql("select pg_switch_wal()");
+        server.sql(&format!("select pg_logical_emit_message(true, 'x', repeat('y', {bytes}))"));
+        let before = segment();
+        local.pg.prepare(|_| ()).await.unwrap();
+        assert_eq!(segment() - before, new_segments, "after {bytes} bytes");
+    }
+}
