@@ -1,6 +1,6 @@
 """Write throughput with background warming, against without.
 
-    bench/warming-cost [--binary BINARY] [--runs 5]
+    bench/warming-cost [--binary BINARY] [--runs 5] [--warm]
 
 The exit status is 3 if the median ratio is below 0.98, or an agent has more than 8 MB of private memory.
 """
@@ -32,13 +32,14 @@ DEFAULT_RATE_MB = 16
 PERIOD_SECONDS = 30
 
 
-def period(stage: Any, rate_mb: int) -> float:
-    """Returns the TPS of one period, which begins with cold standbys."""
+def period(stage: Any, rate_mb: int, is_cold: bool) -> float:
+    """Returns the TPS of one period."""
     primary = wait_until_healthy(stage)
     answer(primary, "checkpoint")
     answer(primary, "select pg_prewarm('pgbench_accounts'), pg_prewarm('pgbench_accounts_pkey')")
     for name in set(stage.databases) - {stage.leader()}:
-        evict(Path(answer(stage.server_dsn(name), "show data_directory")[0], "base"))
+        if is_cold:
+            evict(Path(answer(stage.server_dsn(name), "show data_directory")[0], "base"))
     stage.ask("settings", "set", f"background_warming_rate_mb={rate_mb}")
     command, environment = load.pgbench(stage.dsn, "-n", "-N", "-c", str(load.CLIENTS), "-T", str(PERIOD_SECONDS))
     result: float = tps(subprocess.check_output(command, env=environment, text=True, start_new_session=True))
@@ -46,10 +47,10 @@ def period(stage: Any, rate_mb: int) -> float:
     return result
 
 
-def measure(stage: Any, runs: int) -> list[float]:
+def measure(stage: Any, runs: int, is_cold: bool) -> list[float]:
     """Compares each period with warming to the two around it, which cancels a steady change of speed."""
-    period(stage, 0)
-    rates = [period(stage, DEFAULT_RATE_MB * (number % 2)) for number in range(2 * runs + 1)]
+    period(stage, 0, is_cold)
+    rates = [period(stage, DEFAULT_RATE_MB * (number % 2), is_cold) for number in range(2 * runs + 1)]
     return [rates[on] / mean((rates[on - 1], rates[on + 1])) for on in range(1, 2 * runs, 2)]
 
 
@@ -58,6 +59,7 @@ def main() -> int:
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--binary", type=Path, default="target/release/tanist")
     parser.add_argument("--runs", type=int, default=5, help="periods with warming [default: 5]")
+    parser.add_argument("--warm", action="store_true", help="do not empty the standbys' caches before each period")
     args = parser.parse_args()
     if not args.binary.is_file() or args.runs < 1:
         parser.error(f"{args.binary} must exist, and --runs must be positive")
@@ -66,7 +68,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="tanist-warming.", dir="/var/tmp") as folder, slow_disk(folder):
         os.chmod(folder, 0o755)
         with contextlib.closing(create("tanist", SIZE, str(args.binary.resolve()), folder)) as stage:
-            ratios = measure(stage, args.runs)
+            ratios = measure(stage, args.runs, not args.warm)
             private_kb = max(processes.private(stage.node(name)["agent_pid"]) for name in stage.nodes)
     print(f"{machine()}. Runs: {args.runs}.\n")
     print(f"ratio: {median(ratios):.3f} ({min(ratios):.3f} to {max(ratios):.3f}; at least {RATIO_MIN})")
