@@ -50,13 +50,22 @@ impl PageGroup {
         self.pages.len() as u64 * PAGE_BYTES
     }
 
+    fn segment(&self) -> Option<u32> {
+        Some(self.pages.first()? / SEGMENT_PAGES)
+    }
+
+    fn is_in_same_file(&self, other: &Self) -> bool {
+        let key = |group: &Self| (group.database, group.tablespace, group.file, group.segment());
+        key(self) == key(other)
+    }
+
     fn path(&self, pgdata: &Path) -> Option<PathBuf> {
         let databases = match self.tablespace {
             DEFAULT_TABLESPACE => pgdata.join("base"),
             other => version_directory(&pgdata.join(format!("pg_tblspc/{other}")), major_of(pgdata))?,
         };
         let file = databases.join(format!("{}/{}", self.database, self.file));
-        let segment = self.pages.first()? / SEGMENT_PAGES;
+        let segment = self.segment()?;
         Some(if segment == 0 { file } else { file.with_extension(segment.to_string()) })
     }
 
@@ -85,5 +94,7 @@ mod tests {
         let group = PageGroup { database: 5, tablespace: DEFAULT_TABLESPACE, file: 16400, pages };
         assert_eq!(group.path(Path::new("/data")), Some("/data/base/5/16400.2".into()));
         assert_eq!(group.byte_ranges(), [(8192, 16 * 8192), (17 * 8192, 2 * 8192), (30 * 8192, 8192)]);
+        let shares_file = |page| group.is_in_same_file(&PageGroup { pages: vec![page], ..group.clone() });
+        assert_eq!([3 * SEGMENT_PAGES - 1, 3 * SEGMENT_PAGES].map(shares_file), [true, false]);
     }
 }

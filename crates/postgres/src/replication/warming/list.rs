@@ -5,7 +5,7 @@
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Seek as _, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,8 +65,14 @@ impl HotPages {
             }
             Err(why) => return Err(why),
         }
-        let mut pages = Self::empty(pg).await?;
-        let mut groups = statistics::estimate(pg).await?.peekable();
+        Self::from_groups(pg.site.dir.dir(), statistics::estimate(pg).await?).await
+    }
+
+    pub(super) async fn from_groups(
+        directory: &Path,
+        groups: impl Iterator<Item = PageGroup>,
+    ) -> Result<Self> {
+        let (mut pages, mut groups) = (Self::empty(directory).await?, groups.peekable());
         while groups.peek().is_some() {
             pages.append(groups.by_ref().take(BATCH_GROUPS_MAX).collect()).await?;
         }
@@ -93,7 +99,7 @@ impl HotPages {
             i32::try_from(free_kb / FREE_SPACE_DIVISOR).unwrap_or(i32::MAX),
             limit = limit.as_millis()
         );
-        let mut pages = Self::empty(pg).await?;
+        let mut pages = Self::empty(pg.site.dir.dir()).await?;
         sql.rows(WHAT, &begin).await?;
         loop {
             let rows = sql.rows_within(WHAT, FETCH, limit + ANSWER_LIMIT).await?;
@@ -107,8 +113,8 @@ impl HotPages {
         }
     }
 
-    async fn empty(pg: &Instance) -> Result<Self> {
-        let directory = pg.site.dir.dir().to_path_buf();
+    async fn empty(directory: &Path) -> Result<Self> {
+        let directory = directory.to_path_buf();
         off_loop(move || {
             let file =
                 tempfile::tempfile_in(&directory).map_err(Error::file("create a file in", &directory))?;
@@ -136,9 +142,27 @@ impl HotPages {
 
     /// Returns an empty batch after the last page.
     pub async fn next_batch(&mut self, groups: usize) -> Result<Vec<PageGroup>> {
-        let parse = |line: io::Result<String>| io::Result::Ok(serde_json::from_str::<PageGroup>(&line?)?);
-        let batch: Vec<_> =
-            self.with_file(move |file| file.lines().take(groups).map(parse).try_collect()).await?;
+        self.next_batch_by_cost(groups as u64, |_| 1).await
+    }
+
+    /// Takes groups until their total cost reaches `budget`.
+    pub(super) async fn next_batch_by_cost(
+        &mut self,
+        mut budget: u64,
+        cost: fn(&PageGroup) -> u64,
+    ) -> Result<Vec<PageGroup>> {
+        let read = self.with_file(move |file| {
+            let (mut lines, mut batch) = (file.lines(), Vec::new());
+            while budget > 0
+                && let Some(line) = lines.next()
+            {
+                let group = serde_json::from_str(&line?)?;
+                budget = budget.saturating_sub(cost(&group));
+                batch.push(group);
+            }
+            Ok(batch)
+        });
+        let batch = read.await?;
         self.returned_bytes += batch.iter().map(PageGroup::bytes).sum::<u64>();
         Ok(batch)
     }

@@ -4,13 +4,16 @@
 //! filled. Otherwise, the pages may also replace cached files that the kernel considers inactive.
 
 use std::num::NonZeroU32;
+use std::path::Path;
+use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
 
 use guard::cgroup::memory::Spare;
+use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, OwnedMutexGuard};
-use tokio::time::{Instant, sleep_until};
 
 use super::{BATCH_GROUPS_MAX, HotPages, PageGroup, read_ahead};
 use crate::blocking::off_loop;
@@ -43,9 +46,11 @@ pub struct PrefetchRequest {
 }
 
 impl PrefetchRequest {
-    /// Takes a batch that lasts at most a second, or four at the lowest rate. Returns `None` after the last page.
+    /// Takes a batch of about a second, because each request costs a TLS handshake and a check of the memory. At the
+    /// lowest rate, it can last five seconds. Returns `None` after the last page.
     pub async fn next(pages: &mut HotPages, rate_mb: NonZeroU32) -> Result<Option<Self>> {
-        let batch = pages.next_batch((rate_mb.get() as usize / 4).clamp(1, BATCH_GROUPS_MAX)).await?;
+        let budget = u64::from(rate_mb.get()).min(BATCH_GROUPS_MAX as u64) << 20;
+        let batch = pages.next_batch_by_cost(budget, |group| read_cost(&group.byte_ranges())).await?;
         Ok((!batch.is_empty()).then(|| Self { batch, cumulative_bytes: pages.returned_bytes(), rate_mb }))
     }
 
@@ -59,9 +64,33 @@ impl PrefetchRequest {
     }
 
     fn duration_of(&self, ranges: &[(u64, usize)]) -> Duration {
-        let bytes: usize = ranges.iter().map(|(_, bytes)| READ_BYTES_MIN.max(*bytes)).sum();
-        Duration::from_nanos((bytes as u64 * 1_000_000_000) >> 20) / self.rate_mb.get()
+        Duration::from_nanos((read_cost(ranges) * 1_000_000_000) >> 20) / self.rate_mb.get()
     }
+
+    /// Blocks until all reads have been started at the requested rate, or the sender of `canceled` is dropped.
+    fn read(&self, pgdata: &Path, canceled: &Receiver<()>) {
+        let reads = self.batch.chunk_by(PageGroup::is_in_same_file).flat_map(|groups| {
+            let file = groups[0].open(pgdata).map(Rc::new);
+            groups.iter().flat_map(PageGroup::byte_ranges).map(move |range| (file.clone(), range))
+        });
+        for burst in &reads.chunks(READS_AT_ONCE) {
+            let mut next = Instant::now();
+            for (file, range) in burst {
+                if let Some(file) = file {
+                    read_ahead(&file, range);
+                }
+                next += self.duration_of(&[range]);
+            }
+            if canceled.recv_timeout(next.duration_since(Instant::now())) != Err(RecvTimeoutError::Timeout) {
+                return;
+            }
+        }
+    }
+}
+
+/// The bytes that these reads count as.
+fn read_cost(ranges: &[(u64, usize)]) -> u64 {
+    ranges.iter().map(|(_, bytes)| READ_BYTES_MIN.max(*bytes) as u64).sum()
 }
 
 /// Whether the standby's clients depend on the operating system's cache.
@@ -113,29 +142,16 @@ impl Prefetcher {
             reads.record(started, pages, Instant::now());
         }
         let kind = reads.usable_memory(Instant::now());
-        drop(reads);
-        let memory = off_loop(move || Ok((spare_memory_bytes(kind), MemoryScope::Cgroup.memory_mb() << 20)));
-        if !memory.await.map(|(spare, total)| request.fits(kind, spare, total))? {
-            return Ok(false);
-        }
-        for group in &request.batch {
-            for ranges in group.byte_ranges().chunks(READS_AT_ONCE) {
-                let next = Instant::now() + request.duration_of(ranges);
-                self.read(group.clone(), ranges.to_vec()).await?;
-                sleep_until(next).await;
-            }
-        }
-        Ok(true)
-    }
-
-    async fn read(&self, group: PageGroup, ranges: Vec<(u64, usize)>) -> Result<()> {
-        let (lock, pgdata, owner) = (self.lock()?, self.pg.site.dir.pgdata(), self.pg.site.run_as);
+        let (pgdata, owner) = (self.pg.site.dir.pgdata(), self.pg.site.run_as);
+        // Dropping this future ends the reads. A runtime that shuts down would otherwise wait for them.
+        let (_cancel, canceled) = channel();
         off_loop(move || {
-            if let Some(file) = owner.with_file_permissions(|| group.open(&pgdata)) {
-                ranges.into_iter().for_each(|range| read_ahead(&file, range));
+            let fits = request.fits(kind, spare_memory_bytes(kind), MemoryScope::Cgroup.memory_mb() << 20);
+            if fits {
+                owner.with_file_permissions(|| request.read(&pgdata, &canceled));
             }
-            drop(lock);
-            Ok(())
+            drop(reads);
+            Ok(fits)
         })
         .await
     }
@@ -165,6 +181,39 @@ mod tests {
     fn rate_limits_both_the_bytes_and_the_number_of_reads() {
         assert_eq!(request(1).duration_of(&[(0, 128 << 10); 128]), Duration::from_secs(1));
         assert_eq!(request(1).duration_of(&[(0, 8 << 10); 256]), Duration::from_secs(1));
+    }
+
+    #[test]
+    fn reading_keeps_to_the_rate_and_ends_when_it_is_canceled() {
+        let (pgdata, (cancel, canceled)) = (tempfile::tempdir().unwrap(), channel());
+        let began = Instant::now();
+        request(1).read(pgdata.path(), &canceled);
+        assert!(began.elapsed() >= Duration::from_secs(1) / 16);
+
+        drop(cancel);
+        let batch = vec![request(1).batch.remove(0); 60];
+        PrefetchRequest { batch, rate_mb: NonZeroU32::MIN, ..request(1) }.read(pgdata.path(), &canceled);
+        assert!(began.elapsed() < Duration::from_secs(60), "the whole batch was read");
+    }
+
+    #[tokio::test]
+    async fn request_lasts_a_second_however_scattered_the_pages_are() {
+        let directory = tempfile::tempdir().unwrap();
+        // Whole megabytes, every other page, and one page in each megabyte.
+        for (step, expected) in [(1, [1, 16, 64]), (2, [1, 4, 16]), (128, [16, 256, 1024])] {
+            let group = |file| PageGroup {
+                database: 5,
+                tablespace: 1,
+                file,
+                pages: (0..128).step_by(step).collect(),
+            };
+            let mut pages = HotPages::from_groups(directory.path(), (0..1300).map(group)).await.unwrap();
+            let mut remaining = (0..).map(group);
+            for (rate_mb, groups) in [1, 16, 1000].into_iter().zip(expected) {
+                let request = PrefetchRequest::next(&mut pages, NonZeroU32::new(rate_mb).unwrap()).await;
+                assert_eq!(request.unwrap().unwrap().batch, remaining.by_ref().take(groups).collect_vec());
+            }
+        }
     }
 
     #[test]
