@@ -190,6 +190,12 @@ pub(crate) fn spawn_postmaster(
         });
     }
     die_with_parent(&mut command, Signal::SIGQUIT);
+    // An early reload would kill the postmaster, which replaces this mask once it has installed its handlers.
+    // This must follow `die_with_parent`, which clears the mask.
+    // SAFETY: sigprocmask is a plain system call on a stack value.
+    unsafe {
+        command.pre_exec(|| Ok(sigprocmask(SigmaskHow::SIG_BLOCK, Some(&Signal::SIGHUP.into()), None)?));
+    }
     spawn(&mut command, "0")
 }
 

@@ -68,6 +68,17 @@ fn second_guard_is_refused_and_leaves_the_server_running() {
 }
 
 #[test]
+fn reload_stays_pending_until_the_postmaster_can_handle_it() {
+    let guarded = TestGuard::start(GuardSetup::default());
+    let mut agent = guarded.agent();
+    let postmaster = agent.start_server(&guarded.pgdata(), "exec sleep 1000");
+    signal(postmaster, Signal::SIGHUP);
+    let status = || std::fs::read_to_string(format!("/proc/{postmaster}/status")).unwrap();
+    wait_until("the server to sleep", || status().contains("Name:\tsleep") && status().contains("State:\tS"));
+    assert!(status().contains("ShdPnd:\t0000000000000001"), "{}", status());
+}
+
+#[test]
 fn only_the_guards_own_agent_may_connect() {
     let guarded = TestGuard::start(GuardSetup::default());
     let mut agent = guarded.agent();

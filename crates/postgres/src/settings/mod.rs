@@ -87,7 +87,7 @@ impl ConfigManager {
         let owed = self.reload_owed.load(Ordering::Acquire);
         // A server that is down reads the files when it starts.
         if owed && self.pg.is_running().await? {
-            // A postmaster that has not installed its handlers yet would be killed by SIGHUP.
+            // Under an older guard, SIGHUP kills a postmaster that has not installed its handlers yet.
             if !self.pg.pid_file_says_ready() {
                 return Err(Error::NotReady("the server is starting".to_string()));
             }
