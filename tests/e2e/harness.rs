@@ -252,7 +252,7 @@ impl TestCluster {
     }
 
     /// Like `end`, and returns the outcome of each write. The logs remain until the cluster is dropped.
-    async fn end_with_history(&mut self) -> History {
+    pub async fn end_with_history(&mut self) -> History {
         self.whole().await;
         let history = self.load.take().unwrap().finish().await;
         let findings = examine(&self.stage, &history).await.unwrap();
@@ -330,7 +330,10 @@ pub fn local_sql(cluster: &TestCluster, node: &PlannedNode, sql: &str) -> Result
 
 /// Ends the test, and asserts that every write of the load was acknowledged.
 pub async fn end_without_client_errors(mut cluster: TestCluster) {
-    let history = cluster.end_with_history().await;
+    assert_no_client_errors(&cluster.end_with_history().await);
+}
+
+pub fn assert_no_client_errors(history: &History) {
     let bad: Vec<_> = history.operations.iter().filter(|o| o.fate != CommitOutcome::Acknowledged).collect();
     assert!(bad.is_empty(), "not acknowledged through the proxy: {bad:?}");
 }

@@ -5,6 +5,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use drill::load::{INSERT_LIMIT, WriteLoad};
 use playground::layout::{ClusterOptions, PlannedNode};
 use postgres::RunAs;
 use test_support::pg_major;
@@ -12,7 +13,7 @@ use test_support::pg_major;
 use crate::backups::commands::{assert_fails, limited, stdout};
 use crate::backups::repository::Repository;
 use crate::backups::source::{self, MANUAL, sql};
-use crate::harness::{TestCluster, end_without_client_errors, local_sql, run_test, tanist, wait_until};
+use crate::harness::{TestCluster, assert_no_client_errors, local_sql, run_test, tanist, wait_until};
 use crate::operations::release;
 use crate::proxy::client;
 use crate::servers::{EtcdCluster, is_there};
@@ -94,6 +95,11 @@ fn old_programs() -> PathBuf {
     release("15")
 }
 
+/// As the manual requires of applications, these clients' timeout is no shorter than the proxy's hold.
+fn patient_load(cluster: &TestCluster, first: u32) -> WriteLoad {
+    TestCluster::load_with_timeout(&cluster.stage.document().write_url, first, HOLD_TIMEOUT)
+}
+
 async fn begin(name: &str, customize: impl FnOnce(&mut ClusterOptions)) -> TestCluster {
     let customize = |options: &mut ClusterOptions| {
         options.pg_bin = Some(old_programs());
@@ -101,9 +107,7 @@ async fn begin(name: &str, customize: impl FnOnce(&mut ClusterOptions)) -> TestC
     };
     let mut cluster = TestCluster::begin_with(name, customize).await;
     cluster.load.take().unwrap().finish().await;
-    // As the manual requires of applications, the clients' timeout is no shorter than the proxy's hold.
-    cluster.load =
-        Some(TestCluster::load_with_timeout(&cluster.stage.document().write_url, 100, HOLD_TIMEOUT));
+    cluster.load = Some(patient_load(&cluster, 100));
     cluster.writes_flow().await;
     // The checks run on all members at once, which share the processors here.
     tanist(&cluster, &["settings", "set", "failure_detection_ms=5000"]);
@@ -125,9 +129,15 @@ async fn upgrade_and_check(cluster: &TestCluster, new: &Path) {
     stock.check(cluster, new, None).await;
 }
 
-async fn fail_over_and_end(cluster: TestCluster) {
+/// Only the upgrade may hold clients for longer than their usual timeout.
+async fn fail_over_and_end(mut cluster: TestCluster) {
+    let upgraded = cluster.load.as_ref().unwrap().elapsed();
     cluster.lose_leader().await;
-    end_without_client_errors(cluster).await;
+    let history = cluster.end_with_history().await;
+    assert_no_client_errors(&history);
+    for write in history.operations {
+        assert!(write.ended < write.sent.max(upgraded) + INSERT_LIMIT, "{write:?}");
+    }
 }
 
 async fn stop_standby(cluster: &TestCluster) -> PlannedNode {
@@ -244,7 +254,7 @@ async fn spread_over_volumes(cluster: &mut TestCluster) {
     }
     cluster.whole().await;
     cluster.stage.start_proxy().unwrap();
-    cluster.load = Some(TestCluster::load(&cluster.stage.document().write_url, 200));
+    cluster.load = Some(patient_load(cluster, 200));
     sql(
         cluster,
         &cluster.leader().await,

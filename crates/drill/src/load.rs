@@ -25,7 +25,8 @@ pub const CLIENTS: u32 = 4;
 pub struct WriteLoad {
     stop: Arc<AtomicBool>,
     ledger: Arc<Mutex<Vec<Operation>>>,
-    tasks: Vec<JoinHandle<()>>,
+    /// Each writer, and how long `finish` waits for it.
+    tasks: Vec<(JoinHandle<()>, Duration)>,
     began: Instant,
 }
 
@@ -49,7 +50,7 @@ impl WriteLoad {
         let tasks = clients.iter().map(|options| {
             let (options, server) = (*options, server.clone());
             let writer = Writer { options, server, stop: stop.clone(), ledger: ledger.clone(), began };
-            tokio::spawn(writer.run())
+            (tokio::spawn(writer.run()), options.limit.max(INSERT_LIMIT))
         });
         let tasks = tasks.collect();
         Ok(Self { stop, ledger, tasks, began })
@@ -77,9 +78,9 @@ impl WriteLoad {
     /// Stops the writers and returns the history of their writes.
     pub async fn finish(self) -> History {
         self.stop.store(true, Ordering::Relaxed);
-        for task in self.tasks {
+        for (task, limit) in self.tasks {
             // A hung writer is abandoned. Its completed writes are already in the ledger.
-            let _ = tokio::time::timeout(INSERT_LIMIT, task).await;
+            let _ = tokio::time::timeout(limit, task).await;
         }
         let operations = self.ledger.lock().unwrap_or_else(PoisonError::into_inner).clone();
         History { operations }
