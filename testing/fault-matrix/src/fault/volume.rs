@@ -63,20 +63,21 @@ impl VolumeFault {
 /// machine cannot share a location. Returns once both standbys have it.
 pub(crate) fn create_tablespace(stage: &LocalCluster, primary: &PlannedNode) -> Result<(), PlaygroundError> {
     let psql = stage.plan.pg_bin.join("psql").display().to_string();
-    let socket = stage.plan.node_dir(primary).join("run");
-    let superuser =
-        format!("host={} port={} user=postgres dbname=postgres", socket.display(), primary.postgres);
+    let superuser = |node: &PlannedNode| {
+        let socket = stage.plan.node_dir(node).join("run");
+        format!("host={} port={} user=postgres dbname=postgres", socket.display(), node.postgres)
+    };
     let create = [
         "-cSET allow_in_place_tablespaces = on",
         "-cCREATE TABLESPACE separate LOCATION ''",
         "-cGRANT CREATE ON TABLESPACE separate TO PUBLIC",
     ];
-    run(&psql, &[&["-XvON_ERROR_STOP=1", &superuser][..], &create].concat())?;
+    run(&psql, &[&["-XvON_ERROR_STOP=1", &superuser(primary)][..], &create].concat())?;
     let alter = "ALTER TABLE ledger SET TABLESPACE separate; ALTER TABLE logins SET TABLESPACE separate";
-    run(&psql, &["-Xc", alter, &stage.url_of(primary)])?;
+    run(&psql, &["-Xc", alter, &superuser(primary)])?;
     let replayed = "DO $$ BEGIN WHILE NOT EXISTS (SELECT FROM pg_tablespace WHERE spcname = 'separate') \
         LOOP PERFORM pg_sleep(0.05); END LOOP; END $$";
-    let wait = |node| run(&psql, &["-XcSET statement_timeout = '30s'", "-c", replayed, &stage.url_of(node)]);
+    let wait = |node| run(&psql, &["-XcSET statement_timeout = '30s'", "-c", replayed, &superuser(node)]);
     stage.plan.data_nodes().try_for_each(wait)
 }
 
