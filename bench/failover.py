@@ -23,6 +23,7 @@ from tanist_stage import TanistStage
 CONTENDERS = ("tanist", "floor", "patroni")
 EVENTS = ("switchover", "postmaster", "node", "link")
 DEFAULT_BUFFERS = "128MB"
+DEFAULT_WARMING_RATE_MB = 16
 WRITES_SECONDS = 150
 HEALTHY_SECONDS = 600
 # The limit for healing after an event. It grows in proportion above the default scale.
@@ -33,6 +34,8 @@ POLL_SECONDS = 0.1
 LOADED_POLL_SECONDS = 1.0
 WINDOW_SECONDS = 1.0
 LOST_WINDOW_SECONDS = 60
+# A drift in the machine's speed matters less in this shorter window, which begins with the downtime.
+EARLY_WINDOW_SECONDS = 5
 
 
 @dataclass(frozen=True)
@@ -137,6 +140,10 @@ def play(size: Size, stage: Any, event: str, run: int) -> dict[str, Any]:
             answer(stage.server_dsn(name), "select pg_prewarm('pgbench_accounts'), pg_prewarm('pgbench_accounts_pkey')")
     if stage.product == "floor":
         stage.prepare()
+    # Between its runs, Tanist must not slow down the other contender.
+    warms = stage.product == "tanist" and size.scale
+    if warms:
+        stage.ask("settings", "set", f"background_warming_rate_mb={DEFAULT_WARMING_RATE_MB}")
     probe = Probe(stage.dsn, run, connect=getattr(stage, "connect", None), identify=True)
     stopping = threading.Event()
     clients = [load.Client(stage, probe, stopping) for _ in range(load.CLIENTS if size.scale else 0)]
@@ -161,6 +168,8 @@ def play(size: Size, stage: Any, event: str, run: int) -> dict[str, Any]:
         checked, dsn = streaming_members(stage, result["new"]), stage.server_dsn(result["new"])
     else:
         checked, dsn = stage.databases, wait_until_healthy(stage)
+        if warms:
+            stage.ask("settings", "set", "background_warming_rate_mb=0")
     return result | {"errors": probe.errors + sum(client.errors for client in clients) - before,
                      "messages": probe.messages, "acknowledged": len(probe.acks),
                      "checked": checked, "lost": read_back(stage, probe.acks, run, checked, dsn)}
@@ -212,6 +221,7 @@ def measure(size: Size, stage: Any, event: str, probe: Any) -> dict[str, Any]:
               "rejoin_s": healed - repaired, "old": old, "new": new}
     if size.lost_window_seconds:
         result["lost_s"] = lost_seconds(times, began, began + size.lost_window_seconds, baseline)
+        result["early_lost_s"] = lost_seconds(times, start, start + EARLY_WINDOW_SECONDS, baseline)
         result["tps_by_second"] = {second: round(rate(times, began + second, began + second + 1))
                                    for second in range(-int(size.warm_seconds), int(size.lost_window_seconds))}
     if stage.product == "tanist":

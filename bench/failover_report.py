@@ -6,7 +6,7 @@ from statistics import median
 from typing import Any
 
 import steps
-from failover import CONTENDERS, EVENTS
+from failover import CONTENDERS, EARLY_WINDOW_SECONDS, EVENTS
 
 # The default of `failure_detection_ms`, which the benchmark does not change.
 DETECTION_SECONDS = 0.5
@@ -73,18 +73,24 @@ def downtime(cases: list[Case]) -> Rows:
                    seconds(max(run["gap_s"] for run in runs)), f"{middle(runs, 'errors'):g}",
                    str(sum(run["lost"] for run in runs)), f"{middle(runs, 'tps'):.0f}",
                    *(seconds(middle(runs, key)) for key in ("later_gap_s", "recovered_s")),
-                   lost_range(runs), healing(own, "tolerant_s"), count(runs, "rewound")]
+                   lost_range(runs, "lost_s"), lost_range(runs, "early_lost_s"),
+                   healing(own, "tolerant_s"), count(runs, "rewound")]
 
 
-def lost_range(runs: list[Run]) -> str:
-    lost = [run["lost_s"] for run in runs if "lost_s" in run]
+def lost_range(runs: list[Run], key: str) -> str:
+    lost = [run[key] for run in runs if key in run]
     return f"{median(lost):.1f} ({min(lost):.1f} to {max(lost):.1f})" if lost else ""
 
 
-def lost_ratio(contenders: dict[str, list[Run]], detection: float) -> float | None:
+def judge_lost(contenders: dict[str, list[Run]], detection: float) -> list[str]:
     """There is no ratio unless both have lost something: a gain is only a change in the machine's speed."""
     ours, floor = (middle(contenders[who], "lost_s") if who in contenders else inf for who in ("tanist", "floor"))
-    return (ours - detection) / floor if detection < ours < inf and 0 < floor < inf else None
+    unmeasured = judge(None, 1.5, 1.15)
+    if inf in (ours, floor):
+        return unmeasured
+    if ours <= detection or floor <= 0:
+        return [*unmeasured[:-1], "**inconclusive**"]
+    return judge((ours - detection) / floor, 1.5, 1.15)
 
 
 def judge(value: float | None, required: float, aim: float) -> list[str]:
@@ -110,7 +116,7 @@ def downtime_targets(runs: list[Run], names: Mapping[str, str]) -> Rows:
             yield [name, "(Tanist − detection) / floor" if detection else "Tanist / floor",
                    *judge(max(0, ours - detection) / floor if ours and floor else None, 1.5, 1.15)]
             if size == "large":
-                yield [name, "lost seconds, less detection / floor", *judge(lost_ratio(found, detection), 1.5, 1.15)]
+                yield [name, "lost seconds, less detection / floor", *judge_lost(found, detection)]
             if ours and patroni:
                 yield [name, "Patroni / Tanist", f"{patroni / ours:.1f}", "", "", "no target"]
             if event == "switchover":
@@ -172,7 +178,7 @@ def sections(results: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:
     return [
         section("Downtime", SETUP.format_map({"round_trip_ms": 0, **results}),
                 ["Event", "Contender", "Runs", "Downtime", "Maximum", "Client errors", "Rows lost", "TPS before",
-                 "Longest later pause", "Until 90 % throughput", "Lost seconds",
+                 "Longest later pause", "Until 90 % throughput", "Lost seconds", f"Lost in the first {EARLY_WINDOW_SECONDS} s",
                  "Until a failure is tolerated", "Runs rewound"],
                 downtime(cases)),
         section("Steps of Tanist's downtime", "Median milliseconds, from the logs of the agents, servers and proxy.",

@@ -20,14 +20,13 @@ from typing import Any
 import load
 import processes
 from cold_cache import SIZE
-from failover import commit_times, create, rate, wait_until_healthy
+from failover import DEFAULT_WARMING_RATE_MB, commit_times, create, rate, wait_until_healthy
 from machine import bin_dir, machine, say
 from probe import answer
 from slow_disk import evict, slow_disk
 
 RATIO_MIN = 0.98
 PRIVATE_KB_MAX = 8000
-DEFAULT_RATE_MB = 16
 # The speed of a virtual machine drifts, so a run consists of many short periods.
 PERIOD_SECONDS = 3
 PAIRS_PER_RUN = 6
@@ -56,7 +55,8 @@ def measure(stage: Any, runs: int, is_cold: bool) -> list[float]:
     with subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, start_new_session=True) as clients:
         try:
             time.sleep(FIRST_PASS_SECONDS)
-            periods = [period(stage, DEFAULT_RATE_MB * (n % 2), cold) for n in range(2 * PAIRS_PER_RUN * runs + 1)]
+            periods = [period(stage, DEFAULT_WARMING_RATE_MB * (n % 2), cold)
+                       for n in range(2 * PAIRS_PER_RUN * runs + 1)]
             if clients.poll() is not None:
                 raise RuntimeError("pgbench has failed")
         finally:
