@@ -254,7 +254,7 @@ async fn spread_over_volumes(cluster: &mut TestCluster) {
     }
     cluster.whole().await;
     cluster.stage.start_proxy().unwrap();
-    cluster.load = Some(patient_load(cluster, 200));
+    cluster.load = Some(TestCluster::load(&cluster.stage.document().write_url, 200));
     sql(
         cluster,
         &cluster.leader().await,
