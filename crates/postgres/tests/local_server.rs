@@ -5,10 +5,14 @@
 mod real;
 
 use std::collections::BTreeMap;
+use std::os::unix::net::UnixStream;
+use std::time::{Duration, Instant};
 
 use cluster::report::ServerState;
 use cluster::{Lsn, MemberId, SyncRule, Term, Timeline};
 use guard::tree;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use postgres::PromoteParams;
 use postgres::RunAs;
 use postgres::layout::{SYNC_CONF, UPSTREAM_CONF};
@@ -85,7 +89,7 @@ async fn connection_of_a_canceled_action_is_closed() {
     for i in 0..10 {
         wanted.insert(format!("n{i}_1").parse().unwrap(), Lsn::ZERO);
         let action = local.keep_slots(&wanted);
-        let _ = tokio::time::timeout(std::time::Duration::from_micros(300 * i), action).await;
+        let _ = tokio::time::timeout(Duration::from_micros(300 * i), action).await;
     }
     local.keep_slots(&wanted).await.unwrap();
     assert_eq!(slots(&server).split(' ').count(), 10);
@@ -181,7 +185,7 @@ async fn promotion_and_first_quorum_write_reuse_the_probe_connection() {
     local.promoter.promote(params, validate).await.unwrap();
     let first = local.sync.opening_barrier(&rule, test_support::WAIT_TIMEOUT).await.unwrap();
     let absent = SyncRule::new(["n2_1".parse().unwrap()].into(), 1).unwrap();
-    let unproven = local.sync.opening_barrier(&absent, std::time::Duration::ZERO).await;
+    let unproven = local.sync.opening_barrier(&absent, Duration::ZERO).await;
     assert!(matches!(unproven, Err(postgres::Error::Hung { .. })), "{unproven:?}");
     assert_eq!(local.prober.probe().await.server.state, ServerState::Primary);
     assert_eq!(connections(), before);
@@ -195,7 +199,7 @@ async fn promotion_and_first_quorum_write_reuse_the_probe_connection() {
 
 async fn wait_until_the_upstream_is_cleared(server: &TestServer) {
     while !server.sql("show primary_conninfo").is_empty() {
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
@@ -223,7 +227,7 @@ async fn clearing_primary_conninfo_of_a_disconnected_standby_defers_the_reload()
         Some(Term(1))
     );
     let local = attach(dir.path(), &server).await;
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     local.follower.cut().await.unwrap();
     assert!(!server.pgdata_text(UPSTREAM_CONF).contains("repl-t1.pass"));
     tokio::time::timeout(test_support::WAIT_TIMEOUT, wait_until_the_upstream_is_cleared(&server))
@@ -232,9 +236,46 @@ async fn clearing_primary_conninfo_of_a_disconnected_standby_defers_the_reload()
     assert!(began.elapsed().as_millis() >= 250, "the reload was not deferred");
 }
 
+/// PostgreSQL 15 overlooks about one in a hundred of these restarts. The logins keep its postmaster busy at the moment
+/// when the previous walreceiver exits.
+#[tokio::test(flavor = "multi_thread")]
+async fn probe_wakes_a_postmaster_that_has_overlooked_the_request_for_a_walreceiver() {
+    let dir = temp_dir_on_disk();
+    let mut server = TestServer::initdb(&pg_bin(), dir.path(), "n1", 1);
+    if server.major() < 13 {
+        return; // A reload does not restart the walreceiver.
+    }
+    server.start_standby(None);
+    let local = attach(dir.path(), &server).await;
+    assert_eq!(local.prober.probe().await.server.state, ServerState::Standby);
+    let socket = server.dir.join(format!(".s.PGSQL.{}", server.port));
+    for round in 0..300 {
+        let missing = format!("{}/{round}", server.dir.display());
+        let conf = format!("primary_conninfo = 'host={missing}'\nwal_retrieve_retry_interval = 3\n");
+        std::fs::write(server.pgdata.join("postgresql.auto.conf"), conf).unwrap();
+        kill(Pid::from_raw(server.pid()), Signal::SIGHUP).unwrap();
+        wait_until_logged(&server, &local, &format!("host={missing}\"")).await;
+        let _login = UnixStream::connect(&socket).unwrap();
+        wait_until_logged(&server, &local, &format!("{missing}/.s.PGSQL")).await;
+    }
+}
+
+/// Probes the server meanwhile. Gives up before the startup process would repeat its request for a walreceiver.
+async fn wait_until_logged(server: &TestServer, local: &postgres::LocalServer, text: &str) {
+    let began = Instant::now();
+    loop {
+        tokio::time::sleep(Duration::from_millis(2)).await;
+        if server.log().contains(text) {
+            return;
+        }
+        assert!(began.elapsed() < Duration::from_secs(8), "the server has not logged {text}");
+        local.prober.probe().await;
+    }
+}
+
 async fn wait_until_a_session_is_blocked(server: &TestServer) {
     while server.sql("select count(*) from pg_locks where not granted") == "0" {
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 

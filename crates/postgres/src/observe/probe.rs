@@ -11,7 +11,8 @@ use cluster::report::{LeaderReport, ServerReport, ServerState, StandbyProgress};
 use cluster::write_check::ActivitySample;
 use cluster::{Lsn, MemberId, Term, Timeline};
 use guard::tree;
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use os::sync::Mutex;
 use tokio_postgres::SimpleQueryRow;
 use wal::WalPosition;
@@ -227,6 +228,9 @@ impl Prober {
                 probe.server.postmaster_pid = pid.unsigned_abs();
                 probe.hung |= !sleeps && tree::state_of(pid) == Some('T');
                 self.parts.last_seen.remember(&probe.server);
+                if probe.server.state == ServerState::Standby && probe.server.streaming.is_none() {
+                    wake_postmaster(pid);
+                }
                 probe
             }
             Err(why) => {
@@ -433,6 +437,12 @@ impl Prober {
         let Some(sql) = kept.as_ref() else { return Ok(0) };
         Ok(sql.rows("terminate queries that block replay", END_CONFLICTS).await?.len())
     }
+}
+
+/// Before PostgreSQL 16, a postmaster that reaps a walreceiver just before it sleeps does not start the next one until
+/// something wakes it, which can take over 10 s (`ServerLoop` in postmaster.c). SIGCHLD has no other effect.
+fn wake_postmaster(pid: i32) {
+    let _ = kill(Pid::from_raw(pid), Signal::SIGCHLD);
 }
 
 /// SQLSTATE class 57P: the server ended the session.
