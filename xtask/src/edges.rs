@@ -22,7 +22,7 @@ pub const EDGES: &[(&str, &[&str])] = &[
     ("peers", &["os", "text-file", "cluster"]),
     ("guard", &["test-support", "os"]),
     ("wal", &["os", "cluster"]),
-    ("postgres", &["test-support", "guard", "wal", "os", "text-file", "cluster"]),
+    ("postgres", &["test-support", "guard", "wal", "wire", "os", "text-file", "cluster"]),
     ("backup", &["test-support", "postgres", "guard", "wal", "os", "text-file", "failover", "cluster"]),
     ("rds", &["text-file", "cluster"]),
     ("integrations", &["cluster", "reference-page"]),

@@ -32,17 +32,15 @@ const UNLIMITED: &str = "CONNECTION LIMIT -1 VALID UNTIL 'infinity'";
 #[must_use]
 pub fn statements(secrets: &Secrets) -> Vec<String> {
     let roles = [
-        (REPLICATION, "LOGIN REPLICATION", &secrets.replication),
-        (REWIND, "LOGIN", &secrets.rewind),
-        (MONITOR, "LOGIN", &secrets.monitor),
+        // After a failover, commits wait for a standby to log in.
+        (REPLICATION, "LOGIN REPLICATION", secrets.replication.fast_verifier()),
+        (REWIND, "LOGIN", secrets.rewind.verifier()),
+        (MONITOR, "LOGIN", secrets.monitor.verifier()),
     ];
     let mut all = Vec::new();
-    for (name, rights, password) in roles {
+    for (name, rights, verifier) in roles {
         all.push(create(name));
-        all.push(format!(
-            "ALTER ROLE {name} {rights} {UNLIMITED} PASSWORD {}",
-            literal(&password.verifier())
-        ));
+        all.push(format!("ALTER ROLE {name} {rights} {UNLIMITED} PASSWORD {}", literal(&verifier)));
         all.push(format!("ALTER ROLE {name} RESET ALL; ALTER ROLE {name} IN DATABASE postgres RESET ALL"));
         all.push(format!("GRANT CONNECT ON DATABASE postgres TO {name}"));
     }

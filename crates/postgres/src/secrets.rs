@@ -10,17 +10,14 @@ pub use keyring::Keyring;
 use std::fmt;
 use std::path::Path;
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
-use hmac::{Hmac, Mac};
 use os::{RunAs, durable};
-use sha2::{Digest, Sha256};
+use wire::scram::{ITERATIONS_MAX, SALT_BYTES_DEFAULT, Verifier};
 
 use crate::error::{Error, Result};
 
 const PASSWORD_BYTES: usize = 20;
-/// The highest SCRAM iteration count that is checked. PostgreSQL's default is 4096.
-const ROUNDS_MAX: u32 = 1_000_000;
+/// Iterations only slow down the guessing of a password, and 160 random bits cannot be guessed at any speed.
+const RANDOM_PASSWORD_ITERATIONS: u32 = 1;
 
 /// A password whose `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq)]
@@ -30,10 +27,7 @@ impl Password {
     /// Generates 160 random bits in hexadecimal, which needs no quoting in a passfile, conninfo string or
     /// URL.
     pub fn generate() -> Result<Self> {
-        let mut bytes = [0u8; PASSWORD_BYTES];
-        getrandom::fill(&mut bytes)
-            .map_err(|e| Error::file("read", "/dev/urandom")(std::io::Error::other(e.to_string())))?;
-        Ok(Self(hex::encode(bytes)))
+        Ok(Self(hex::encode(random_bytes(PASSWORD_BYTES)?)))
     }
 
     /// Accepts 1 to 200 printable ASCII characters.
@@ -66,30 +60,34 @@ impl Password {
         postgres_protocol::password::scram_sha_256(self.0.as_bytes())
     }
 
-    /// Whether a verifier from `pg_authid` matches this password. Computes thousands of hashes.
+    /// Like `verifier`, but spares the client the key derivation, which is the longest part of a login with libpq. A
+    /// password that does not have the form of a generated one gets the usual verifier.
     #[must_use]
-    pub fn made(&self, verifier: &str) -> bool {
-        self.stored_key(verifier).is_some_and(|(ours, theirs)| ours == theirs)
+    pub(crate) fn fast_verifier(&self) -> String {
+        let is_generated = hex::decode(&self.0).is_ok_and(|bytes| bytes.len() == PASSWORD_BYTES);
+        if is_generated
+            && let Ok(salt) = random_bytes(SALT_BYTES_DEFAULT)
+            && let Ok(verifier) = Verifier::from_password(self.0.as_bytes(), salt, RANDOM_PASSWORD_ITERATIONS)
+        {
+            return verifier.to_text();
+        }
+        self.verifier()
     }
 
-    /// Returns this password's stored key (RFC 5802) and the one in `verifier`, which has the form
-    /// `SCRAM-SHA-256$<rounds>:<salt>$<stored key>:<server key>`.
-    fn stored_key(&self, verifier: &str) -> Option<(Vec<u8>, Vec<u8>)> {
-        let (head, keys) = verifier.strip_prefix("SCRAM-SHA-256$")?.split_once('$')?;
-        let (rounds, salt) = head.split_once(':')?;
-        let rounds: u32 = rounds.parse().ok().filter(|r| (1..=ROUNDS_MAX).contains(r))?;
-        let theirs = BASE64_STANDARD.decode(keys.split_once(':')?.0).ok()?;
-        let keyed = Hmac::<Sha256>::new_from_slice(self.0.as_bytes()).ok()?;
-        let sign = |text: &[u8]| keyed.clone().chain_update(text).finalize().into_bytes();
-        let mut round = sign(&[&BASE64_STANDARD.decode(salt).ok()?[..], &1u32.to_be_bytes()].concat());
-        let mut salted = round;
-        for _ in 1..rounds {
-            round = sign(&round);
-            salted.iter_mut().zip(&round).for_each(|(all, one)| *all ^= one);
-        }
-        let client = Hmac::<Sha256>::new_from_slice(&salted).ok()?.chain_update("Client Key").finalize();
-        Some((Sha256::digest(client.into_bytes()).to_vec(), theirs))
+    /// Whether a verifier from `pg_authid` matches this password. May compute thousands of hashes.
+    #[must_use]
+    pub fn made(&self, verifier: &str) -> bool {
+        Verifier::parse(verifier).is_ok_and(|verifier| {
+            verifier.iterations() <= ITERATIONS_MAX && verifier.matches_password(self.0.as_bytes())
+        })
     }
+}
+
+fn random_bytes(count: usize) -> Result<Vec<u8>> {
+    let mut bytes = vec![0; count];
+    getrandom::fill(&mut bytes)
+        .map_err(|e| Error::file("read", "/dev/urandom")(std::io::Error::other(e.to_string())))?;
+    Ok(bytes)
 }
 
 impl fmt::Debug for Password {
@@ -209,6 +207,19 @@ mod tests {
             assert!(!one.made(nonsense), "{nonsense}");
         }
         assert_eq!(Secrets::revealed(&["a", "b", "c", "d"].map(String::from)).unwrap().reveal()[3], "d");
+    }
+
+    #[test]
+    fn only_a_generated_password_gets_a_verifier_with_few_iterations() {
+        let iterations = |password: Password| {
+            let verifier = password.fast_verifier();
+            assert!(password.made(&verifier) && !Password::generate().unwrap().made(&verifier));
+            Verifier::parse(&verifier).unwrap().iterations()
+        };
+        assert_eq!(iterations(Password::generate().unwrap()), 1);
+        for chosen in ["hush", "c0ffee", &"hush".repeat(10)] {
+            assert_eq!(iterations(Password::new(chosen).unwrap()), 4096, "{chosen}");
+        }
     }
 
     #[test]

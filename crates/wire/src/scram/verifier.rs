@@ -75,6 +75,10 @@ impl Verifier {
         Ok(Self { iterations, salt, stored: client.stored(), server, is_genuine: true })
     }
 
+    pub fn iterations(&self) -> u32 {
+        self.iterations
+    }
+
     /// Whether this verifier matches `password` (after SASLprep). This runs the full key derivation.
     pub fn matches_password(&self, password: &[u8]) -> bool {
         self.fits(&Keys::derive(password, &self.salt, self.iterations))
