@@ -78,6 +78,8 @@ pub struct Instance {
     pub(crate) shared: Mutex<Weak<SqlConnection>>,
     /// The running server's hot standby limits, such as `max_connections`, as last read.
     pub(crate) running_limits: Mutex<Option<StandbyMinimums>>,
+    /// Is alive while the result of `refuse_logins` is.
+    login_refusal: Mutex<Weak<()>>,
     /// How many reloads have been signaled.
     reloads: AtomicU64,
     config: Mutex<ServerConfig>,
@@ -91,6 +93,7 @@ impl Instance {
             maintenance: tokio::sync::Mutex::default(),
             running_limits: Mutex::default(),
             shared: Mutex::default(),
+            login_refusal: Mutex::default(),
             reloads: AtomicU64::new(0),
             config: Mutex::new(config),
             me: Mutex::default(),
@@ -133,7 +136,19 @@ impl Instance {
     }
 
     pub(crate) async fn sql(&self) -> Result<SqlConnection> {
+        if self.login_refusal.lock().strong_count() > 0 {
+            return Err(Error::NotReady("the database system is shutting down".to_string()));
+        }
         SqlConnection::connect(&self.site.dir, self.port()).await
+    }
+
+    /// Makes `sql` fail at once until the result is dropped. A postmaster that shuts down starts a process for
+    /// each login that it refuses, which delays the shutdown.
+    #[must_use]
+    pub(crate) fn refuse_logins(&self) -> Arc<()> {
+        let refusal = Arc::new(());
+        *self.login_refusal.lock() = Arc::downgrade(&refusal);
+        refusal
     }
 
     /// Reuses the probe's connection if it is open, because a login takes longer than most steps of a

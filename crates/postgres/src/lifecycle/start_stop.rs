@@ -282,6 +282,7 @@ impl Lifecycle {
         is_upgrade: bool,
     ) -> Result<Option<WalPosition>> {
         self.pg.site.guard.signal(SIGINT).await?;
+        let _refusal = self.pg.refuse_logins();
         let (pgdata, mut watch) = (self.pg.site.dir.pgdata(), ShutdownWatch::new(stall_limit));
         let (began, walsenders, mut clean) = (Instant::now(), self.pg.processes_titled("walsender"), None);
         while clean.is_none() && !has_stalled(&mut watch, &pgdata) {
