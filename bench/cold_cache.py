@@ -35,7 +35,8 @@ ROWS_PER_QUERY = 20
 QUERY_INTERVAL_SECONDS = 0.02
 BASELINE_SECONDS = 5
 WINDOW_SECONDS = 60
-WARMING_SECONDS_MAX = 120
+# Enough for the pause before a pass, and one pass at the default rate.
+WARMING_SECONDS_MAX = 300
 
 
 class Reader(threading.Thread):

@@ -23,7 +23,7 @@ from tanist_stage import TanistStage
 CONTENDERS = ("tanist", "floor", "patroni")
 EVENTS = ("switchover", "postmaster", "node", "link")
 DEFAULT_BUFFERS = "128MB"
-DEFAULT_WARMING_RATE_MB = 16
+DEFAULT_WARMING_RATE_MB = 4
 WRITES_SECONDS = 150
 HEALTHY_SECONDS = 600
 # The limit for healing after an event. It grows in proportion above the default scale.
@@ -58,7 +58,7 @@ def create(product: str, size: Size, binary: str, folder: str) -> Any:
     if product == "tanist":
         stage = TanistStage(binary, folder, isolate=isolate, proxy=True, members=size.members)
     elif product == "floor":
-        stage = FloorStage(folder, isolate, size.shared_buffers)
+        stage = FloorStage(folder, isolate, size.shared_buffers, size.members)
     else:
         stage = PatroniStage(folder, "tuned", bin_dir(), isolate, PARAMETERS | {"shared_buffers": size.shared_buffers},
                              [{"wal-segsize": str(WAL_SEGMENT_MB)}])

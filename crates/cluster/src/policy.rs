@@ -114,15 +114,15 @@ settings! {
         /// Limits: 100 to 30000.
         switchover_grace_ms: u64 = GRACE_DEFAULT_MS, level: 5, applies: "at the next switchover",
             hint: "time for open transactions to finish";
-        /// Longest time for which the target of a switchover loads the primary's cached pages and runs a restartpoint,
-        /// before clients are held. A request that omits this key leaves it unchanged.
-        /// Limits: at most 3600, or 0 to switch without loading pages.
+        /// Longest time that a switchover waits for its target to load the primary's cached pages and complete a
+        /// restartpoint, before clients are held. A request that omits this key leaves it unchanged.
+        /// Limits: at most 3600, or 0 to skip both.
         switchover_warming_s: u32 = 30, level: 5, applies: "at the next switchover",
             hint: "time to load the target's cache; 0: off";
         /// Rate in MB/s at which standbys read the primary's cached pages into their spare memory, in preparation for a
         /// failover. A request that omits this key leaves it unchanged.
         /// Limits: 1 to 1024, or 0 to turn this off.
-        background_warming_rate_mb: u32 = 16, level: 5, hint: "MB/s to keep the standbys' caches warm; 0: off";
+        background_warming_rate_mb: u32 = 4, level: 5, hint: "MB/s to keep the standbys' caches warm; 0: off";
         /// Names of the standalone proxies that may log in as any role, to keep their clients connected after a password
         /// change. `*` matches every name. A request that omits this key leaves it unchanged.
         /// Limits: 100 names.
