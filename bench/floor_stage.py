@@ -1,4 +1,4 @@
-"""The floor: three plain servers with quorum commit, failed over by the script that causes the fault.
+"""The floor: plain servers with quorum commit, failed over by the script that causes the fault.
 
 There is no detection, consensus or proxy. Slots and connections, including those of the probe, exist before the
 fault, and the script starts no program and syncs no file while writes are down. It loses no acknowledged write.
@@ -18,7 +18,6 @@ import psycopg2
 from network import Network
 from probe import CLIENTS, answer, cut_off
 
-NODES = ("f1", "f2", "f3")
 LIMIT_SECONDS = 600
 POLL_SECONDS = 0.002
 # More than the longest WAL record of the workload.
@@ -33,19 +32,23 @@ PARAMETERS = {
 }
 
 
+def node_names(members: int) -> tuple[str, ...]:
+    return tuple(f"f{number + 1}" for number in range(members))
+
+
 class FloorStage:
     """Each fault method returns when the successor has been promoted."""
 
     product, settings = "floor", "scripted"
-    nodes = databases = NODES
     copies = 0
 
-    def __init__(self, folder: str, isolate: bool, shared_buffers: str) -> None:
+    def __init__(self, folder: str, isolate: bool, shared_buffers: str, members: int = 3) -> None:
+        self.nodes = self.databases = node_names(members)
         self.dir = Path(folder, "floor")
-        self.network = Network(NODES)
-        self.ports = dict(zip(NODES, processes.free_ports(len(NODES))))
+        self.network = Network(self.nodes)
+        self.ports = dict(zip(self.nodes, processes.free_ports(len(self.nodes))))
         self.password = secrets.token_hex(16)
-        self.primary = NODES[0]
+        self.primary = self.nodes[0]
         self.running: dict[str, subprocess.Popen[bytes]] = {}
         self.control: dict[str, Any] = {}
         self.spare: dict[str, list[Any]] = {}
@@ -74,14 +77,14 @@ class FloorStage:
         settings = PARAMETERS | {
             "shared_buffers": shared_buffers, "restart_after_crash": "off", "unix_socket_directories": "",
             "ssl": "on", "ssl_cert_file": "../server.crt", "ssl_key_file": "../server.key",
-            "synchronous_standby_names": f"ANY 1 ({', '.join(NODES)})", "include_if_exists": "upstream.conf"}
+            "synchronous_standby_names": f"ANY 1 ({', '.join(self.nodes)})", "include_if_exists": "upstream.conf"}
         self.write(f"{first}/postgresql.conf", "".join(f"{key} = '{value}'\n" for key, value in settings.items()))
         self.write(f"{first}/pg_hba.conf", "hostssl all,replication all all scram-sha-256\n")
         self._start(first)
         for name in self._others(first):
             self._run("pg_basebackup", "-D", name, "-d", self._address(first), "-c", "fast", "-C", "-S", name)
             self._start(name)
-        processes.wait_until(self.is_healthy, LIMIT_SECONDS, "three plain servers healthy")
+        processes.wait_until(self.is_healthy, LIMIT_SECONDS, "plain servers healthy")
 
     def write(self, name: str, text: str) -> None:
         """Creates a private file of the server's user."""
@@ -134,7 +137,7 @@ class FloorStage:
             self.running[name].send_signal(signal.SIGHUP)
 
     def _others(self, name: str) -> list[str]:
-        return [other for other in NODES if other != name]
+        return [other for other in self.nodes if other != name]
 
     def _address(self, name: str) -> str:
         return f"host={self.network.address[name]} port={self.ports[name]} user=postgres dbname=postgres"
@@ -150,8 +153,8 @@ class FloorStage:
         return self.primary
 
     def is_healthy(self) -> bool:
-        query = "select count(*) = 2 from pg_stat_replication where state = 'streaming' and sync_state = 'quorum'"
-        return bool(answer(self.dsn, query)[0])
+        query = "select count(*) from pg_stat_replication where state = 'streaming' and sync_state = 'quorum'"
+        return bool(answer(self.dsn, query)[0] == len(self.nodes) - 1)
 
     def _open(self, name: str) -> Any:
         connection = psycopg2.connect(self.server_dsn(name))
@@ -164,7 +167,7 @@ class FloorStage:
             return cursor.fetchone()[0]
 
     def prepare(self) -> None:
-        """Makes both standbys ready to take over."""
+        """Makes all standbys ready to take over."""
         standbys = self._others(self.primary)
         self.clients = []
         self.control = {name: self._open(name) for name in standbys}
@@ -192,7 +195,7 @@ class FloorStage:
         processes.wait_until(lambda: self._ask(name, query), LIMIT_SECONDS, f"{name}: {query}", POLL_SECONDS)
 
     def _promote(self, planned: bool) -> None:
-        """Promotes the standby with the most WAL. The other one attaches to it meanwhile."""
+        """Promotes the standby with the most WAL. One other attaches to it meanwhile, and any more afterward."""
         self.crashed = not planned
         if not planned:
             for name in self.control:
@@ -201,7 +204,7 @@ class FloorStage:
             self._wait(name, "select count(*) = 0 from pg_stat_wal_receiver where status = 'streaming'")
         position = ("select array[greatest(pg_last_wal_receive_lsn(), replayed) - '0/0', replayed - '0/0'] "
                     "from pg_last_wal_replay_lsn() replayed")
-        follower, successor = sorted(self.control, key=lambda name: self._ask(name, position))
+        *later, follower, successor = sorted(self.control, key=lambda name: self._ask(name, position))
         self._ask(successor, "select pg_promote(false)")
         if planned:
             self._follow(successor, None, urgent=True)
@@ -209,6 +212,11 @@ class FloorStage:
         self._wait(successor, "select not pg_is_in_recovery()")
         self.primary = successor
         self.writable.set()
+        if later:
+            end = self._ask(successor, "select pg_current_wal_flush_lsn()")
+            self._wait(successor, f"select bool_or(flush_lsn >= '{end}') from pg_stat_get_wal_senders()")
+        for name in later:
+            self._follow(name, successor)
 
     def switchover(self) -> None:
         # The second checkpoint writes what changed during the first, leaving little for the shutdown.
@@ -279,7 +287,7 @@ class FloorStage:
     def close(self) -> None:
         for process in self.running.values():
             processes.end(process, signal.SIGQUIT)
-        for name in NODES:
+        for name in self.nodes:
             processes.kill_at_once([], self.dir / name)
         self.network.close()
         shutil.rmtree(self.dir, ignore_errors=True)

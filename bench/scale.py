@@ -35,6 +35,7 @@ RAW = Path("target/bench/scale.json")
 FLOOR_RATIO_MAX = 1.5
 SCALE_RATIO_MAX = 2
 SMALL = Size("small")
+NINE = Size("nine", members=9)
 LARGE = Size("large", DEFAULT_SCALE, "2GB", warm_seconds=10, lost_window_seconds=LOST_WINDOW_SECONDS)
 RUN_NUMBERS = itertools.count(1)
 
@@ -54,7 +55,8 @@ CASES = {
     "clients": (Contender(clients=2000), Contender()),
     "databases": (Contender(size=Size("databases", warm_seconds=15), clients=100, databases=100), Contender()),
     "5-members": (Contender(size=Size("five", members=5)), Contender()),
-    "9-members": (Contender(size=Size("nine", members=9)), Contender()),
+    "9-members": (Contender(size=NINE), Contender()),
+    "9-members-floor": (Contender(size=NINE), Contender("floor", NINE)),
 }
 
 
@@ -124,8 +126,10 @@ def report(case: str, event: str, ours: list[Run], theirs: list[Run]) -> bool:
     for key, name in (("gap_s", "downtime"), ("wait_s", "longest wait"), ("lost_s", "lost seconds")):
         if ours[0].get(key):
             own, other = middle(ours, key) - detection, middle(theirs, "gap_s" if key == "wait_s" else key)
-            is_met &= own <= limit * other
-            print(f"| {case} | {event} | {name} | {own:.3f} s | {other:.3f} s | {own / other:.2f} | {limit} | "
+            # Negative lost seconds only show a change in the machine's speed.
+            ratio = f"{own / other:.2f}" if min(own, other) > 0 else "inconclusive"
+            is_met &= 0 < own <= limit * other
+            print(f"| {case} | {event} | {name} | {own:.3f} s | {other:.3f} s | {ratio} | {limit} | "
                   f"{errors} | {lost} |")
     return is_met
 

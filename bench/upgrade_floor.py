@@ -14,10 +14,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import processes
-from floor_stage import LIMIT_SECONDS, NODES, POLL_SECONDS, WAL_SEGMENT_MB, FloorStage
+from floor_stage import LIMIT_SECONDS, POLL_SECONDS, WAL_SEGMENT_MB, FloorStage, node_names
 from probe import answer
 
-PRIMARY, PARTNER, BYSTANDER = NODES
+PRIMARY, PARTNER, BYSTANDER = node_names(3)
 CORES = len(os.sched_getaffinity(0))
 
 
