@@ -12,8 +12,8 @@ use cluster::report::{LeaderReport, Report, StandbyProgress};
 use cluster::{ClusterState, Durability, MemberId, NodeId, SyncRule};
 use failover::election::ranking::Candidate;
 
-/// The time from an election to the first acknowledged write, with no WAL to replay. It is the downtime for a
-/// killed primary in docs/reference/benchmarks.md, minus failure detection.
+/// The time from an election to the first acknowledged write, with no WAL to replay. It errs on the long side
+/// of the small cluster's downtimes in docs/reference/benchmarks.md, minus failure detection.
 const PROMOTION_MS: u64 = 380;
 
 const PAUSED: &str = "Failover is paused: if the primary fails, writes stop until it returns or an operator runs 'tanist failover'.";
