@@ -1,5 +1,6 @@
 //! Pooled connections neither block operations on databases nor hide changes to roles and databases.
 
+use std::process::Command;
 use std::time::Instant;
 
 use tokio_postgres::Client;
@@ -81,7 +82,7 @@ fn idle_pooled_connections_do_not_block_create_alter_or_drop_database_via_the_pr
         let (harness, direct) = open().await;
         let space = harness.file("space");
         let admin = harness.client("postgres", "postgres").await;
-        run(&direct, &[&format!("COPY (SELECT) TO PROGRAM 'mkdir {}'", space.display())]).await;
+        test_support::run_ok(Command::new("mkdir").arg(&space));
         run(&direct, &[&format!("CREATE TABLESPACE space LOCATION '{}'", space.display())]).await;
         for (database, text, extended) in [
             ("template1", "CREATE DATABASE plain", false),
