@@ -288,7 +288,7 @@ fn postgres_can_use_an_operator_supplied_certificate() {
         let trusted = fs::read_to_string(dir(&nodes[1]).join("secrets/server-ca.crt")).unwrap();
         assert!(trusted.contains(authority.certificate()));
         let for_clients =
-            local_sql(&cluster, &nodes[1], "SELECT pg_read_file(current_setting('ssl_ca_file'))").unwrap();
+            local_sql(&cluster, &nodes[1], "SELECT pg_read_file(current_setting('ssl_ca_file'))");
         assert_eq!(for_clients.matches("BEGIN CERTIFICATE").count(), 1, "{for_clients}");
     });
 }

@@ -8,12 +8,12 @@ use fault_matrix::fault;
 use playground::layout::PlannedNode;
 use postgres::RunAs;
 
-use crate::harness::{TestCluster, local_sql, run_test, tanist, wait_until};
+use crate::harness::{TestCluster, local_sql, run_test, tanist, try_local_sql, wait_until};
 
 /// Completes `count` segments on `primary` and returns their names.
 fn write_segments(cluster: &TestCluster, primary: &PlannedNode, count: usize) -> Vec<String> {
     let write = "SELECT pg_walfile_name(pg_switch_wal() - 1) FROM pg_logical_emit_message(false, 'x', 'y')";
-    (0..count).map(|_| local_sql(cluster, primary, write).unwrap()).collect()
+    (0..count).map(|_| local_sql(cluster, primary, write)).collect()
 }
 
 /// Makes the primary's archiver fail, and returns segments that it therefore leaves unarchived. Also forces a
@@ -23,15 +23,15 @@ async fn build_backlog(cluster: &TestCluster, primary: &PlannedNode, archive: &P
     wait_until(|| archive.join(&last).exists(), "the archiver to catch up").await;
     fs::write(cluster.stage.plan.node_dir(primary).join("hold"), "").unwrap();
     let backlog = write_segments(cluster, primary, 3);
-    let end = local_sql(cluster, primary, "CHECKPOINT; SELECT pg_current_wal_lsn()").unwrap();
+    let end = local_sql(cluster, primary, "CHECKPOINT; SELECT pg_current_wal_lsn()");
     let passed = format!(
         "SELECT pg_last_wal_replay_lsn() >= '{end}' AND bool_and(restart_lsn >= '{end}') \
          FROM pg_replication_slots WHERE slot_name <> 'tanist_archive'"
     );
     for standby in cluster.stage.plan.data_nodes().filter(|n| n.name != primary.name) {
-        wait_until(|| local_sql(cluster, standby, &passed).as_deref() == Ok("t"), "the slots to advance")
+        wait_until(|| try_local_sql(cluster, standby, &passed).as_deref() == Ok("t"), "the slots to advance")
             .await;
-        local_sql(cluster, standby, "CHECKPOINT").unwrap();
+        local_sql(cluster, standby, "CHECKPOINT");
     }
     backlog
 }
@@ -91,7 +91,7 @@ fn dry_runs_list_nonempty_unlogged_tables_and_adopt_command_refuses_them() {
             (out.status.success(), String::from_utf8([out.stdout, out.stderr].concat()).unwrap())
         };
         let emptied = "CREATE UNLOGGED TABLE emptied AS SELECT 1; DELETE FROM emptied";
-        local_sql(&cluster, &primary, emptied).unwrap();
+        local_sql(&cluster, &primary, emptied);
         let (accepted, said) = adopt(&[]);
         assert!(accepted && !said.contains("unlogged tables"), "{said}");
 

@@ -9,7 +9,7 @@ use fault_matrix::fault;
 use fault_matrix::fault::disk::Disk;
 use playground::layout::{ClusterOptions, PlannedNode};
 
-use crate::harness::{TestCluster, local_sql, require_root, run_test, wait_until_quiet};
+use crate::harness::{TestCluster, require_root, run_test, try_local_sql, wait_until_quiet};
 
 #[test]
 fn member_with_a_wiped_disk_rejoins() {
@@ -73,7 +73,7 @@ fn write_log(cluster: &TestCluster, leader: &PlannedNode) {
     let write =
         "SELECT count(pg_logical_emit_message(false, 'x', repeat('y', 1000000))) FROM generate_series(1, 60)";
     // The statement may crash the server or time out; it has written enough WAL in either case.
-    let _ = local_sql(cluster, leader, write);
+    let _ = try_local_sql(cluster, leader, write);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use playground::layout::PlannedNode;
 use serde_json::Value;
 
-use crate::harness::{TestCluster, WAIT_TIMEOUT, local_sql, run_test, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, local_sql, run_test, try_local_sql, wait_until};
 use crate::proxy::client;
 
 /// Runs `tanist doctor --json`, and returns the report and the exit code.
@@ -80,7 +80,8 @@ async fn check_password_is_restored(cluster: &TestCluster, leader: &PlannedNode)
     rival.batch_execute(change).await.unwrap();
     let mut fixing = Command::new("sh").args(["-c", &command]).spawn().unwrap();
     let waits = "SELECT FROM pg_stat_activity WHERE application_name = 'psql' AND wait_event_type = 'Lock'";
-    let is_waiting = || local_sql(cluster, leader, &format!("SELECT EXISTS ({waits})")).as_deref() == Ok("t");
+    let is_waiting =
+        || try_local_sql(cluster, leader, &format!("SELECT EXISTS ({waits})")).as_deref() == Ok("t");
     wait_until(is_waiting, "the command to wait").await;
     rival.batch_execute("COMMIT").await.unwrap();
     assert!(fixing.wait().unwrap().success(), "{command}");
@@ -90,7 +91,7 @@ async fn check_password_is_restored(cluster: &TestCluster, leader: &PlannedNode)
 
 fn sql(cluster: &TestCluster, node: &PlannedNode, statements: &[&str]) {
     for statement in statements {
-        local_sql(cluster, node, statement).unwrap();
+        local_sql(cluster, node, statement);
     }
 }
 
@@ -155,9 +156,9 @@ fn doctor_finds_problems_and_its_printed_commands_fix_them() {
         let and = [("TAN0767", "german"), ("TAN0763", "max_slot_wal_keep_size = -1")];
         let files =
             "SELECT pg_relation_filenode('names_pkey'), pg_relation_filenode('pg_database_datname_index')";
-        let before = local_sql(&cluster, &leader, files).unwrap();
+        let before = local_sql(&cluster, &leader, files);
         check_found_and_fixed(&cluster, &[&there[..], &and].concat()).await;
-        let after = local_sql(&cluster, &leader, files).unwrap();
+        let after = local_sql(&cluster, &leader, files);
         let (before, after) = (before.split_once('|').unwrap(), after.split_once('|').unwrap());
         assert_ne!(before.0, after.0, "the table's index is rebuilt");
         assert_eq!(before.1, after.1, "the catalogs are left alone");

@@ -24,7 +24,7 @@ fn changed_replication_password_does_not_block_a_switchover() {
     run_test(async {
         let cluster = TestCluster::begin("password", 3).await;
         let leader = cluster.leader().await;
-        local_sql(&cluster, &leader, "ALTER ROLE tanist_replication PASSWORD 'another'").unwrap();
+        local_sql(&cluster, &leader, "ALTER ROLE tanist_replication PASSWORD 'another'");
         cluster.hand_over().await;
         cluster.writes_flow().await;
         cluster.end().await;
@@ -105,7 +105,7 @@ fn paused_replay_does_not_block_a_failover() {
         let cluster = TestCluster::begin("paused-replay", 3).await;
         let leader = cluster.leader().await;
         for node in cluster.stage.plan.data_nodes().filter(|n| n.name != leader.name) {
-            local_sql(&cluster, node, "SELECT pg_wal_replay_pause()").unwrap();
+            local_sql(&cluster, node, "SELECT pg_wal_replay_pause()");
         }
         cluster.writes_flow().await;
         cluster.lose_leader().await;

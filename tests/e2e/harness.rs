@@ -311,11 +311,27 @@ pub async fn wait_until_quiet(load: &WriteLoad) -> usize {
     }
 }
 
-const LOCAL_SQL_TIMEOUT: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Runs SQL as the superuser on a server's Unix socket, which works even when its network is cut.
-pub fn local_sql(cluster: &TestCluster, node: &PlannedNode, sql: &str) -> Result<String, String> {
-    let limit = LOCAL_SQL_TIMEOUT.as_secs().to_string();
+/// Runs SQL that must succeed, as the superuser on a server's Unix socket. That works even when its network is cut.
+#[track_caller]
+pub fn local_sql(cluster: &TestCluster, node: &PlannedNode, sql: &str) -> String {
+    local_sql_within(cluster, node, sql, WAIT_TIMEOUT).expect(sql)
+}
+
+/// Like [`local_sql`], for SQL that may fail or block. It gives up after `PROBE_TIMEOUT`.
+pub fn try_local_sql(cluster: &TestCluster, node: &PlannedNode, sql: &str) -> Result<String, String> {
+    local_sql_within(cluster, node, sql, PROBE_TIMEOUT)
+}
+
+/// The error is empty if `limit` was reached.
+fn local_sql_within(
+    cluster: &TestCluster,
+    node: &PlannedNode,
+    sql: &str,
+    limit: Duration,
+) -> Result<String, String> {
+    let limit = limit.as_secs().to_string();
     let out = Command::new("timeout")
         .args(["-s", "KILL", &limit])
         .arg(cluster.stage.plan.pg_bin.join("psql"))

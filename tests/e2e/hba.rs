@@ -36,7 +36,7 @@ fn proxies_apply_hba_rules_to_the_client_address() {
         let hba = |words: &[&str]| tanist(&cluster, &[&["settings", "hba"], words].concat());
         let roles = "CREATE ROLE staff; CREATE ROLE tills IN ROLE staff; \
                      CREATE ROLE clerk LOGIN PASSWORD 'clerk' IN ROLE tills";
-        local_sql(&cluster, &cluster.leader().await, roles).unwrap();
+        local_sql(&cluster, &cluster.leader().await, roles);
         expect(2, "postgres", "admitted").await;
         tanist(&cluster, &["settings", "set", "proxy.database.alias.dbname=postgres"]);
 

@@ -7,7 +7,9 @@ use playground::layout::PlannedNode;
 use tokio_postgres::NoTls;
 use tokio_postgres::error::SqlState;
 
-use crate::harness::{TestCluster, local_sql, require_root, run_test, tanist, wait_until, wait_until_async};
+use crate::harness::{
+    TestCluster, require_root, run_test, tanist, try_local_sql, wait_until, wait_until_async,
+};
 use crate::proxy::client;
 
 /// A child process that is killed when dropped.
@@ -77,7 +79,8 @@ fn exported_connection_strings_fail_over_from_a_silent_host() {
         let patient = |url| format!("{url}&connect_timeout=60");
         let running = urls.each_ref().map(|url| psql(&cluster, &patient(url), "SELECT pg_sleep(3600)"));
         let sleepers = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-        wait_until(|| local_sql(&cluster, &primary, sleepers).as_deref() == Ok("2"), "both statements").await;
+        wait_until(|| try_local_sql(&cluster, &primary, sleepers).as_deref() == Ok("2"), "both statements")
+            .await;
 
         fault::cut(&cluster.stage, &primary).unwrap();
         fault::kill_node(&cluster.stage, &primary);

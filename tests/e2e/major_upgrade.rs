@@ -13,7 +13,7 @@ use test_support::pg_major;
 use crate::backups::commands::{assert_fails, limited, stdout};
 use crate::backups::repository::Repository;
 use crate::backups::source::{self, MANUAL, sql};
-use crate::harness::{TestCluster, assert_no_client_errors, local_sql, run_test, tanist, wait_until};
+use crate::harness::{TestCluster, assert_no_client_errors, run_test, tanist, try_local_sql, wait_until};
 use crate::operations::release;
 use crate::proxy::client;
 use crate::servers::{EtcdCluster, is_there};
@@ -44,8 +44,11 @@ impl Stock {
     async fn read(cluster: &TestCluster) -> Self {
         let (hash, mut files) = (sql(cluster, &cluster.leader().await, HASH), Vec::new());
         for node in cluster.stage.plan.data_nodes() {
-            wait_until(|| local_sql(cluster, node, HASH).as_ref() == Ok(&hash), "the table to be replayed")
-                .await;
+            wait_until(
+                || try_local_sql(cluster, node, HASH).as_ref() == Ok(&hash),
+                "the table to be replayed",
+            )
+            .await;
             files.push((node.clone(), File::open(table_file(cluster, node)).unwrap()));
         }
         Self { hash, files }
@@ -55,7 +58,7 @@ impl Stock {
     async fn check(&self, cluster: &TestCluster, programs: &Path, cloned: Option<&PlannedNode>) {
         let major = pg_major(programs).to_string();
         for (node, _) in &self.files {
-            wait_until(|| local_sql(cluster, node, MAJOR).as_ref() == Ok(&major), "the expected version")
+            wait_until(|| try_local_sql(cluster, node, MAJOR).as_ref() == Ok(&major), "the expected version")
                 .await;
         }
         cluster.whole().await;
@@ -423,7 +426,7 @@ fn soak_upgrade_from_17_keeps_logical_slots_and_an_emptied_member_clones_the_new
         consumer.arg("-h").arg(cluster.stage.plan.node_dir(&primary).join("run"));
         let mut consumer = consumer.arg("-f").arg(cluster.stage.plan.dir.join("decoded")).spawn().unwrap();
         let slot = |node, column| {
-            local_sql(
+            try_local_sql(
                 &cluster,
                 node,
                 &format!("SELECT {column} FROM pg_replication_slots WHERE slot_name = 'cdc'"),

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::doctor::{is_well, wait_until_reported};
 use crate::harness::{
-    FULL_COPY, REWIND, TestCluster, end_without_client_errors, local_sql, run_test, tanist, try_tanist,
+    FULL_COPY, REWIND, TestCluster, end_without_client_errors, run_test, tanist, try_local_sql, try_tanist,
     wait_until,
 };
 use crate::proxy::{client, rows};
@@ -33,12 +33,12 @@ fn logged(cluster: &TestCluster, file: &str, words: &str) -> usize {
 }
 
 async fn wait_until_true(cluster: &TestCluster, node: &PlannedNode, question: &str) {
-    wait_until(|| local_sql(cluster, node, question).as_deref() == Ok("t"), question).await;
+    wait_until(|| try_local_sql(cluster, node, question).as_deref() == Ok("t"), question).await;
 }
 
 /// Retries an idempotent statement, which may time out on a busy machine.
 async fn wait_until_done(cluster: &TestCluster, node: &PlannedNode, statement: &str) {
-    wait_until(|| local_sql(cluster, node, statement).is_ok(), statement).await;
+    wait_until(|| try_local_sql(cluster, node, statement).is_ok(), statement).await;
 }
 
 #[test]

@@ -5,7 +5,9 @@ use std::process::Command;
 use fault_matrix::fault;
 use playground::layout::PlannedNode;
 
-use crate::harness::{FULL_COPY, REWIND, TestCluster, local_sql, require_root, run_test, wait_until};
+use crate::harness::{
+    FULL_COPY, REWIND, TestCluster, local_sql, require_root, run_test, try_local_sql, wait_until,
+};
 
 #[test]
 fn reinit_reclones_a_standby_while_writes_continue() {
@@ -65,7 +67,7 @@ async fn partition_and_diverge(cluster: &TestCluster) -> (PlannedNode, PlannedNo
     let (old, term) = (cluster.leader().await, cluster.term().await);
     fault::cut(&cluster.stage, &old).unwrap();
     // This unacknowledged write makes the old primary diverge.
-    let _ = local_sql(cluster, &old, "INSERT INTO ledger VALUES (98, 1)");
+    let _ = try_local_sql(cluster, &old, "INSERT INTO ledger VALUES (98, 1)");
     cluster.wait_until("the next term", |s| s.term > term && s.writable).await;
     (old, cluster.leader().await)
 }
@@ -79,12 +81,11 @@ fn rewind_does_not_copy_unused_wal_segments() {
         let cluster = TestCluster::begin_with("unused-wal", |o| o.isolate = true).await;
         let since = cluster.revision().await;
         let (old, new) = partition_and_diverge(&cluster).await;
-        let segment = local_sql(&cluster, &new, "SELECT pg_walfile_name('1/1')").unwrap();
+        let segment = local_sql(&cluster, &new, "SELECT pg_walfile_name('1/1')");
         let names = [format!("{segment}.note"), segment];
         let path = |node, name: &String| cluster.stage.plan.node_dir(node).join("pgdata/pg_wal").join(name);
         for name in &names {
-            local_sql(&cluster, &new, &format!("COPY (SELECT 1) TO '{}'", path(&new, name).display()))
-                .unwrap();
+            local_sql(&cluster, &new, &format!("COPY (SELECT 1) TO '{}'", path(&new, name).display()));
         }
         fault::heal(&cluster.stage, &old).unwrap();
         let line = cluster.wait_until_rejoined(&old, since).await;

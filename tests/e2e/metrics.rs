@@ -12,7 +12,7 @@ use guard::tree;
 use playground::layout::PlannedNode;
 use serde_json::Value;
 
-use crate::harness::{TestCluster, binary, local_sql, run_test, wait_until, wait_until_async};
+use crate::harness::{TestCluster, binary, local_sql, run_test, try_local_sql, wait_until, wait_until_async};
 
 /// Allows for scraping a hung server on a very slow machine.
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
@@ -156,7 +156,7 @@ async fn check_hung_server(cluster: &TestCluster, node: &PlannedNode) {
 /// Whether the agent holds exactly this many statistics connections to the server.
 fn has_connections(cluster: &TestCluster, node: &PlannedNode, connections: u32) -> bool {
     let count = "SELECT count(*) FROM pg_stat_activity WHERE query = 'EXECUTE tanist_vitals'";
-    local_sql(cluster, node, count) == Ok(connections.to_string())
+    try_local_sql(cluster, node, count) == Ok(connections.to_string())
 }
 
 /// Checks that the agent closes its statistics connection when `max_connections` is reached, to free the slot
@@ -166,7 +166,7 @@ async fn check_full_server(cluster: &TestCluster, node: &PlannedNode) {
     let mut login = tokio_postgres::Config::new();
     login.host_path(cluster.stage.plan.node_dir(node).join("run")).port(node.postgres).user("postgres");
     let mut clients = Vec::new();
-    let most = local_sql(cluster, node, "SHOW max_connections").unwrap().parse().unwrap();
+    let most = local_sql(cluster, node, "SHOW max_connections").parse().unwrap();
     for _ in 0_u32..most {
         clients.extend(login.connect(tokio_postgres::NoTls).await);
     }

@@ -8,7 +8,7 @@ use playground::layout::PlannedNode;
 use playground::netns::Network;
 
 use crate::harness::{
-    FULL_COPY, REWIND, TestCluster, WAIT_TIMEOUT, local_sql, require_root, run_test, tanist, wait_until,
+    FULL_COPY, REWIND, TestCluster, WAIT_TIMEOUT, require_root, run_test, tanist, try_local_sql, wait_until,
 };
 
 async fn isolated(name: &str) -> TestCluster {
@@ -18,7 +18,7 @@ async fn isolated(name: &str) -> TestCluster {
 /// Tries a write on the server's side of a partition, and returns whether it was acknowledged.
 fn try_local_write(cluster: &TestCluster, node: &PlannedNode) -> bool {
     let insert = "INSERT INTO ledger VALUES (99, extract(epoch FROM clock_timestamp()) * 1000000)";
-    local_sql(cluster, node, insert).is_ok()
+    try_local_sql(cluster, node, insert).is_ok()
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn partitioned_primary_acknowledges_no_commit_and_rejoins_as_a_standby() {
         fault::cut(&cluster.stage, &leader).unwrap();
         // On a slow machine the server may be fenced before it commits this.
         let diverged =
-            local_sql(&cluster, &leader, "SET synchronous_commit = local; CREATE TABLE diverged ()");
+            try_local_sql(&cluster, &leader, "SET synchronous_commit = local; CREATE TABLE diverged ()");
         cluster.wait_until("the next term", |s| s.term > term && s.writable).await;
         assert!(!try_local_write(&cluster, &leader), "the old leader acknowledged beside the new one");
         cluster.writes_flow().await;

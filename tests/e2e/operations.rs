@@ -55,7 +55,7 @@ fn minor_version_upgrade_causes_no_client_error() {
         point_to("15.17");
         let cluster =
             TestCluster::begin_behind_proxy_with("upgrade", |o| o.pg_bin = Some(programs.clone())).await;
-        let runs = |node: &PlannedNode| local_sql(&cluster, node, "SHOW server_version").unwrap();
+        let runs = |node: &PlannedNode| local_sql(&cluster, node, "SHOW server_version");
         assert!(cluster.stage.plan.data_nodes().all(|n| runs(n).starts_with("15.17")));
         point_to("15");
         let said = Command::new(programs.join("postgres")).arg("--version").output().unwrap().stdout;

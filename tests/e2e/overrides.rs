@@ -5,7 +5,7 @@ use playground::layout::PlannedNode;
 use postgres::RunAs;
 use postgres::command::{command, run};
 
-use crate::harness::{TestCluster, local_sql, run_test, wait_until, wait_until_async};
+use crate::harness::{TestCluster, run_test, try_local_sql, wait_until, wait_until_async};
 
 fn edit_file(cluster: &TestCluster, node: &PlannedNode, name: &str, edit: fn(String) -> String) {
     let file = cluster.stage.plan.node_dir(node).join("pgdata").join(name);
@@ -18,7 +18,7 @@ fn synchronous_standby_names_is_restored_after_manual_edits() {
         let cluster = TestCluster::begin("overrides", 3).await;
         cluster.whole().await;
         let leader = cluster.leader().await;
-        let sql = |text| local_sql(&cluster, &leader, text).unwrap_or_default();
+        let sql = |text| try_local_sql(&cluster, &leader, text).unwrap_or_default();
         let ruled = || {
             let in_files = "SELECT setting FROM pg_file_settings WHERE name = 'synchronous_standby_names' \
                             ORDER BY seqno DESC LIMIT 1";
@@ -63,7 +63,7 @@ fn former_primary_started_with_pg_ctl_is_read_only() {
         };
         // `pg_ctl start` fails until the killed postmaster has been reaped.
         wait_until_async(async || pg_ctl("start").await.is_ok(), "a start by hand").await;
-        let recovers = local_sql(&cluster, &leader, "SELECT pg_is_in_recovery()");
+        let recovers = try_local_sql(&cluster, &leader, "SELECT pg_is_in_recovery()");
         pg_ctl("stop").await.unwrap();
         assert_eq!(recovers.as_deref(), Ok("t"));
         cluster.stage.start(&leader).unwrap();

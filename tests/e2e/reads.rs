@@ -8,7 +8,7 @@ use playground::layout::PlannedNode;
 use tokio::sync::watch;
 use tokio_postgres::{Client, NoTls};
 
-use crate::harness::{TestCluster, local_sql, run_test, wait_until};
+use crate::harness::{TestCluster, local_sql, run_test, try_local_sql, wait_until};
 
 async fn client(url: &str) -> Client {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await.unwrap();
@@ -26,7 +26,7 @@ async fn user(cluster: &TestCluster, name: &str) -> (String, String) {
     .await
     .unwrap();
     let known = format!("SELECT count(*) FROM pg_db_role_setting WHERE setrole = to_regrole('{name}')");
-    let has = |node| local_sql(cluster, node, &known).as_deref() == Ok("1");
+    let has = |node| try_local_sql(cluster, node, &known).as_deref() == Ok("1");
     wait_until(|| cluster.stage.plan.data_nodes().all(has), "the user on every replica").await;
     let of = |url: &str| {
         let (_, host) = url.split_once('@').unwrap();
@@ -58,7 +58,7 @@ async fn read_on(url: String, stop: watch::Receiver<bool>) -> Vec<ReadSample> {
 
 async fn logins_at(cluster: &TestCluster, node: &PlannedNode, user: &str) -> i64 {
     let text = format!("SELECT count(*) FROM pg_stat_activity WHERE usename = '{user}'");
-    local_sql(cluster, node, &text).unwrap().parse().unwrap()
+    local_sql(cluster, node, &text).parse().unwrap()
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn no_query_reaches_an_unfenced_former_primary() {
         assert_eq!(pids.len(), 2);
         let frozen = freeze(&pids);
         cluster.next_term(term).await;
-        let direct = local_sql(&cluster, &leader, "SELECT pg_is_in_recovery()");
+        let direct = try_local_sql(&cluster, &leader, "SELECT pg_is_in_recovery()");
         assert_eq!(direct.unwrap(), "f", "the old primary still runs as a primary");
         asker.batch_execute("SELECT 1").await.unwrap();
         let (_, from) = logged(&cluster, &leader, "was it here?", 0);

@@ -9,7 +9,9 @@ use guard::tree;
 use playground::layout::PlannedNode;
 use tokio_postgres::{Client, NoTls};
 
-use crate::harness::{TestCluster, WAIT_TIMEOUT, local_sql, run_test, tanist, wait_until, wait_until_async};
+use crate::harness::{
+    TestCluster, WAIT_TIMEOUT, run_test, tanist, try_local_sql, wait_until, wait_until_async,
+};
 
 pub fn pgdata(cluster: &TestCluster, node: &PlannedNode) -> PathBuf {
     cluster.stage.plan.node_dir(node).join("pgdata")
@@ -106,7 +108,8 @@ fn a_standby_that_accepts_no_login_is_promoted() {
         let other = try_connect(&cluster, &leader, "template1").await.unwrap();
         other.batch_execute("CREATE TABLE flushes_the_lock ()").await.unwrap();
         let standby = cluster.standby().await;
-        wait_until_async(async || local_sql(&cluster, &standby, "SELECT").is_err(), "logins to block").await;
+        wait_until_async(async || try_local_sql(&cluster, &standby, "SELECT").is_err(), "logins to block")
+            .await;
         fault::kill_node(&cluster.stage, &leader);
         drop(locking);
         cluster.next_term(term).await;
@@ -121,7 +124,7 @@ fn a_standby_that_accepts_no_login_is_promoted() {
                 .await;
         session(&cluster, &leader, "CHECKPOINT; CREATE TABLE after_the_checkpoint ()").await;
         for node in cluster.stage.plan.data_nodes() {
-            let replayed = async || local_sql(&cluster, node, "SELECT FROM after_the_checkpoint").is_ok();
+            let replayed = async || try_local_sql(&cluster, node, "SELECT FROM after_the_checkpoint").is_ok();
             wait_until_async(replayed, "the checkpoint to be replayed").await;
             session(&cluster, node, "CHECKPOINT").await;
         }
@@ -223,7 +226,7 @@ fn agent_repairs_its_roles_and_the_postgres_database_after_a_superuser_alters_th
             .unwrap();
         let open = "SELECT datconnlimit FROM pg_database WHERE datname = 'postgres'";
         wait_until_async(
-            async || local_sql(&cluster, &leader, open).as_deref() == Ok("-1"),
+            async || try_local_sql(&cluster, &leader, open).as_deref() == Ok("-1"),
             "the database to open",
         )
         .await;
@@ -260,11 +263,13 @@ fn switchover_waits_for_a_slow_checkpoint_but_not_for_queries_that_block_replay(
         let (leader, target) = (cluster.leader().await, cluster.standby().await);
         let no_limit = ["settings", "set", "max_standby_streaming_delay=-1"];
         tanist(&cluster, &no_limit);
-        let unlimited =
-            async || local_sql(&cluster, &target, "SHOW max_standby_streaming_delay").as_deref() == Ok("-1");
+        let unlimited = async || {
+            try_local_sql(&cluster, &target, "SHOW max_standby_streaming_delay").as_deref() == Ok("-1")
+        };
         wait_until_async(unlimited, "the setting").await;
         let primary = session(&cluster, &leader, "CREATE TABLE contested ()").await;
-        wait_until_async(async || local_sql(&cluster, &target, "TABLE contested").is_ok(), "the table").await;
+        wait_until_async(async || try_local_sql(&cluster, &target, "TABLE contested").is_ok(), "the table")
+            .await;
         let reader = session(&cluster, &target, "BEGIN; TABLE contested").await;
         primary.batch_execute("DROP TABLE contested").await.unwrap();
 

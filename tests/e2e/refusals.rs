@@ -9,7 +9,7 @@ use api::requests::{CommandOutcome, FailoverBody, SwitchoverBody};
 use fault_matrix::fault;
 use playground::layout::PlannedNode;
 
-use crate::harness::{TestCluster, WAIT_TIMEOUT, local_sql, run_test, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, local_sql, run_test, try_local_sql, wait_until};
 
 #[test]
 fn unsafe_or_invalid_requests_are_refused_and_change_nothing() {
@@ -116,16 +116,16 @@ fn alter_system_on_managed_settings_is_reverted() {
         let cluster = TestCluster::begin("alter-system", 3).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         let show = "SHOW synchronous_standby_names";
-        let before = local_sql(&cluster, &leader, show).unwrap();
+        let before = local_sql(&cluster, &leader, show);
         assert!(before.starts_with("ANY 1"), "{before}");
         for set in ["synchronous_standby_names = ''", "fsync = off", "restart_after_crash = on"] {
-            local_sql(&cluster, &leader, &format!("ALTER SYSTEM SET {set}")).unwrap();
+            local_sql(&cluster, &leader, &format!("ALTER SYSTEM SET {set}"));
         }
-        local_sql(&cluster, &leader, "SELECT pg_reload_conf()").unwrap();
-        let ours = || local_sql(&cluster, &leader, show).is_ok_and(|now| now == before);
+        local_sql(&cluster, &leader, "SELECT pg_reload_conf()");
+        let ours = || try_local_sql(&cluster, &leader, show).is_ok_and(|now| now == before);
         wait_until(ours, "the rule to be ours again").await;
         for (name, value) in [("fsync", "on"), ("restart_after_crash", "off")] {
-            assert_eq!(local_sql(&cluster, &leader, &format!("SHOW {name}")).unwrap(), value);
+            assert_eq!(local_sql(&cluster, &leader, &format!("SHOW {name}")), value);
         }
         assert_eq!(cluster.term().await, term, "unexpected election");
         cluster.end().await;

@@ -17,7 +17,7 @@ use crate::backups::source::{
     MANUAL, archive_wal, backup, command, enable, labels, list, quiet_cluster, set, sql, switch_wal,
     wait_for_next_second, wait_until_continuous,
 };
-use crate::harness::{FULL_COPY, REWIND, TestCluster, local_sql, pg_bin, run_test, wait_until};
+use crate::harness::{FULL_COPY, REWIND, TestCluster, pg_bin, run_test, try_local_sql, wait_until};
 
 const ROWS: &str = "SELECT string_agg(id::text, ' ' ORDER BY id) FROM orders";
 
@@ -352,7 +352,7 @@ async fn wait_until_rows(cluster: &TestCluster, rows: &str) {
     cluster.whole().await;
     for node in cluster.stage.plan.data_nodes() {
         wait_until(
-            || local_sql(cluster, node, ROWS).as_deref() == Ok(rows),
+            || try_local_sql(cluster, node, ROWS).as_deref() == Ok(rows),
             &format!("rows {rows} on {}", node.name),
         )
         .await;

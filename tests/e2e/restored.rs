@@ -9,7 +9,7 @@ use fault_matrix::fault::kill_node;
 use host_config::store::StoreSection;
 use playground::layout::PlannedNode;
 
-use crate::harness::{TestCluster, local_sql, run_test, try_tanist, wait_until};
+use crate::harness::{TestCluster, run_test, try_local_sql, try_tanist, wait_until};
 use crate::servers::{EtcdCluster, is_there};
 
 /// The paths to snapshot, relative to a member's directory.
@@ -42,7 +42,8 @@ impl Snapshot {
 
 async fn wait_until_streams(cluster: &TestCluster, node: &PlannedNode) {
     let streams = || {
-        local_sql(cluster, node, "SELECT status FROM pg_stat_wal_receiver").is_ok_and(|s| s == "streaming")
+        try_local_sql(cluster, node, "SELECT status FROM pg_stat_wal_receiver")
+            .is_ok_and(|s| s == "streaming")
     };
     wait_until(streams, "a standby that streams").await;
 }

@@ -17,7 +17,9 @@ use postgres::{NodeDir, RunAs, Secrets};
 use serde_json::{Value, json};
 use tokio_postgres::NoTls;
 
-use crate::harness::{TestCluster, WAIT_TIMEOUT, local_sql, run_test, tanist, try_tanist, wait_until_async};
+use crate::harness::{
+    TestCluster, WAIT_TIMEOUT, local_sql, run_test, tanist, try_local_sql, try_tanist, wait_until_async,
+};
 
 const ROTATE: [&str; 3] = ["certs", "rotate", "--secrets"];
 
@@ -50,7 +52,7 @@ async fn begin(name: &str, ask: impl FnOnce(&mut ClusterOptions)) -> TestCluster
     let mut cluster = TestCluster::begin_behind_proxy_with(name, ask).await;
     let leader = cluster.leader().await;
     for sql in ["CREATE ROLE shop LOGIN PASSWORD 'of-the-shop'", "GRANT ALL ON ledger TO shop"] {
-        local_sql(&cluster, &leader, sql).unwrap();
+        local_sql(&cluster, &leader, sql);
     }
     let refused = try_tanist(&cluster, &ROTATE).unwrap_err();
     assert!(refused.contains("TAN0668"), "the superuser's clients would be shut out: {refused}");
@@ -69,7 +71,7 @@ async fn end_superusers(cluster: &TestCluster) {
     let end = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = 'postgres' AND client_addr IS NOT NULL";
     let nodes: Vec<PlannedNode> = cluster.stage.plan.data_nodes().cloned().collect();
     let gone =
-        async || nodes.iter().all(|node| local_sql(cluster, node, end).is_ok_and(|ended| ended == "0"));
+        async || nodes.iter().all(|node| try_local_sql(cluster, node, end).is_ok_and(|ended| ended == "0"));
     wait_until_async(gone, "the superuser's clients to be gone").await;
 }
 
@@ -96,7 +98,7 @@ fn rotation_revokes_old_passwords_without_disturbing_clients() {
         );
         assert_eq!(refusals(&leader, &old).await, Vec::<String>::new());
         let streams = "SELECT string_agg(pid::text, ',' ORDER BY pid) FROM pg_stat_replication";
-        let before = local_sql(&cluster, &leader, streams).unwrap();
+        let before = local_sql(&cluster, &leader, streams);
 
         fault::kill_node(&cluster.stage, &standby);
         let refused = try_tanist(&cluster, &ROTATE).unwrap_err();
@@ -107,14 +109,14 @@ fn rotation_revokes_old_passwords_without_disturbing_clients() {
 
         // The status may still describe the killed server, so check the walsenders directly.
         let has_reconnected = async || {
-            let now = local_sql(&cluster, &leader, streams).unwrap();
+            let now = local_sql(&cluster, &leader, streams);
             now != before && now.contains(',')
         };
         wait_until_async(has_reconnected, "the standby to reconnect").await;
-        let streamed = local_sql(&cluster, &leader, streams).unwrap();
+        let streamed = local_sql(&cluster, &leader, streams);
         let said = tanist(&cluster, &ROTATE);
         assert!(said.contains("and the superuser have new passwords"), "{said}");
-        assert_eq!(local_sql(&cluster, &leader, streams).unwrap(), streamed, "a stream was cut");
+        assert_eq!(local_sql(&cluster, &leader, streams), streamed, "a stream was cut");
         assert_eq!((cluster.term().await, between(&cluster)), (term, Vec::new()));
         let new = secrets_of(&cluster, &leader);
         for node in cluster.stage.plan.data_nodes() {

@@ -9,7 +9,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::{AsyncMessage, Client, Config, NoTls};
 
 use crate::harness::{
-    TestCluster, end_without_client_errors, local_sql, run_test, tanist, try_tanist, wait_until,
+    TestCluster, end_without_client_errors, run_test, tanist, try_local_sql, try_tanist, wait_until,
     wait_until_async,
 };
 use crate::proxy::client;
@@ -267,7 +267,7 @@ fn only_a_trusted_proxy_keeps_its_clients_through_a_password_change_and_a_switch
         // would be refused before its role is checked.
         let is_connected = "SELECT count(*) > 0 FROM pg_stat_activity WHERE usename = 'Café app'";
         for node in cluster.stage.plan.data_nodes() {
-            let is_warm = async || local_sql(&cluster, node, is_connected).as_deref() == Ok("t");
+            let is_warm = async || try_local_sql(&cluster, node, is_connected).as_deref() == Ok("t");
             wait_until_async(is_warm, "the warm connections").await;
         }
         let recreate =

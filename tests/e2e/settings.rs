@@ -7,12 +7,13 @@ use playground::layout::PlannedNode;
 use serde_json::{Value, json};
 
 use crate::harness::{
-    TestCluster, end_without_client_errors, local_sql, run_test, tanist, try_tanist, wait_until,
+    TestCluster, end_without_client_errors, local_sql, run_test, tanist, try_local_sql, try_tanist,
+    wait_until,
 };
 use crate::operations::release;
 
 async fn every_server_has(cluster: &TestCluster, name: &str, value: &str) {
-    let says = |node: &PlannedNode| local_sql(cluster, node, &format!("SHOW {name}"));
+    let says = |node: &PlannedNode| try_local_sql(cluster, node, &format!("SHOW {name}"));
     let all = || cluster.stage.plan.data_nodes().all(|n| says(n).as_deref() == Ok(value));
     wait_until(all, &format!("{name} = {value}")).await;
 }
@@ -81,7 +82,7 @@ fn settings_reach_every_server_by_reload_or_restart() {
         every_server_has(&cluster, "work_mem", "5MB").await;
         let rules = "SELECT count(*) FROM pg_hba_file_rules WHERE user_name = '{nobody}'";
         for node in cluster.stage.plan.data_nodes() {
-            assert_eq!(local_sql(&cluster, node, rules).as_deref(), Ok("1"), "{}", node.name);
+            assert_eq!(try_local_sql(&cluster, node, rules).as_deref(), Ok("1"), "{}", node.name);
         }
         tanist(&cluster, &["settings", "undo"]);
         every_server_has(&cluster, "work_mem", "8MB").await;
@@ -150,11 +151,11 @@ fn prepared_transaction_does_not_keep_other_limits_from_being_lowered() {
         };
         apply(&["max_prepared_transactions=5"]);
         cluster.whole().await;
-        local_sql(&cluster, &cluster.leader().await, "BEGIN; PREPARE TRANSACTION 'open'").unwrap();
+        local_sql(&cluster, &cluster.leader().await, "BEGIN; PREPARE TRANSACTION 'open'");
         apply(&["max_prepared_transactions=0", "max_connections=120"]);
         every_server_has(&cluster, "max_connections", "120").await;
         every_server_has(&cluster, "max_prepared_transactions", "1").await;
-        local_sql(&cluster, &cluster.leader().await, "ROLLBACK PREPARED 'open'").unwrap();
+        local_sql(&cluster, &cluster.leader().await, "ROLLBACK PREPARED 'open'");
         end_without_client_errors(cluster).await;
     });
 }

@@ -64,7 +64,7 @@ fn stopping_the_primary_is_a_switchover_and_stopping_a_standby_drains_its_proxy(
         open.batch_execute("BEGIN; INSERT INTO kept VALUES (1)").await.unwrap();
         terminate(&cluster, &primary);
         wait_until(|| TcpStream::connect(("127.0.0.1", port)).is_err(), "the proxy to close its port").await;
-        assert_eq!(local_sql(&cluster, &primary, "SELECT 1").unwrap(), "1", "PostgreSQL outlasts the drain");
+        assert_eq!(local_sql(&cluster, &primary, "SELECT 1"), "1", "PostgreSQL outlasts the drain");
         open.batch_execute("INSERT INTO kept VALUES (2); COMMIT").await.unwrap();
         wait_until_stopped(&cluster, &primary).await;
         assert_eq!(rows(&client(&cluster.stage.document().write_url).await).await, 2);
@@ -108,7 +108,7 @@ fn slow_shutdown_checkpoint_is_not_killed_at_the_guard_deadline() {
         let cluster = TestCluster::begin("stop-slowly", 1).await;
         let primary = cluster.leader().await;
         let find = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
-        let checkpointer = Pid::from_raw(local_sql(&cluster, &primary, find).unwrap().parse().unwrap());
+        let checkpointer = Pid::from_raw(local_sql(&cluster, &primary, find).parse().unwrap());
         kill(checkpointer, Signal::SIGSTOP).unwrap();
         terminate(&cluster, &primary);
         wait_until(|| cluster.stage.pids(&primary).agent.is_none(), "the agent to end").await;

@@ -11,7 +11,7 @@ use postgres::config::capacity::MemoryScope;
 use serde_json::{Value, json};
 
 use crate::harness::{
-    TestCluster, binary, local_sql, options, pg_bin, run_test, tanist, try_tanist, turn, wait_until,
+    TestCluster, binary, options, pg_bin, run_test, tanist, try_local_sql, try_tanist, turn, wait_until,
 };
 
 /// The only member of a cluster that `tanist init` created.
@@ -73,7 +73,7 @@ fn set(cluster: &TestCluster, words: &str) -> Result<String, String> {
 }
 
 async fn wait_until_shown(cluster: &TestCluster, node: &PlannedNode, name: &str, value: &str) {
-    let shows = || local_sql(cluster, node, &format!("SHOW {name}")).as_deref() == Ok(value);
+    let shows = || try_local_sql(cluster, node, &format!("SHOW {name}")).as_deref() == Ok(value);
     wait_until(shows, &format!("{name} = {value} on {}", node.name)).await;
 }
 
@@ -131,7 +131,7 @@ fn parameters_of_a_member_apply_only_there_and_leave_with_it() {
             FROM pg_settings WHERE name = 'effective_cache_size'",
             MemoryScope::Cgroup.memory_mb()
         );
-        wait_until(|| local_sql(&cluster, &primary, &share).as_deref() == Ok("t"), "the sizing").await;
+        wait_until(|| try_local_sql(&cluster, &primary, &share).as_deref() == Ok("t"), "the sizing").await;
         wait_until_shown(&cluster, &primary, "work_mem", "7MB").await;
 
         cluster.stage.stop(&standby);

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use fault_matrix::fault;
 use playground::layout::PlannedNode;
 
-use crate::harness::{TestCluster, local_sql, run_test, tanist, wait_until};
+use crate::harness::{TestCluster, local_sql, run_test, tanist, try_local_sql, wait_until};
 use crate::operations::release;
 
 const READ: &str = "SELECT data FROM pg_logical_slot_get_changes('cdc', NULL, NULL)";
@@ -20,13 +20,13 @@ fn rows(text: &str) -> BTreeSet<u32> {
 fn has_copy(cluster: &TestCluster, node: &PlannedNode) -> bool {
     let copy =
         "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc' AND synced AND NOT temporary";
-    local_sql(cluster, node, copy).is_ok_and(|n| n == "1")
+    try_local_sql(cluster, node, copy).is_ok_and(|n| n == "1")
 }
 
 /// Consumes the slot until every standby has a copy. A standby can synchronize a slot only after its consumer
 /// has passed the standby's oldest retained position.
 async fn read_until_copied(cluster: &TestCluster, leader: &PlannedNode, seen: &mut BTreeSet<u32>) {
-    let ask = |sql: &str| local_sql(cluster, leader, sql).unwrap();
+    let ask = |sql: &str| local_sql(cluster, leader, sql);
     let copied = || {
         ask("SELECT pg_log_standby_snapshot()");
         seen.extend(rows(&ask(READ)));
@@ -43,7 +43,7 @@ fn logical_subscriber_misses_no_change_across_a_failover() {
         tanist(&cluster, &["settings", "set", "wal_level=logical"]);
         tanist(&cluster, &["restart"]);
         let first = cluster.leader().await;
-        let ask = |sql: &str| local_sql(&cluster, &first, sql).unwrap();
+        let ask = |sql: &str| local_sql(&cluster, &first, sql);
         ask("CREATE TABLE sold (id integer PRIMARY KEY)");
         ask("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding', false, false, true)");
         ask("INSERT INTO sold SELECT generate_series(1, 50)");
@@ -67,7 +67,7 @@ fn agents_create_advance_and_drop_logical_slot_copies_before_postgresql_17() {
         tanist(&cluster, &["restart"]);
         cluster.whole().await;
         let leader = cluster.leader().await;
-        let ask = |sql: &str| local_sql(&cluster, &leader, sql).unwrap();
+        let ask = |sql: &str| local_sql(&cluster, &leader, sql);
         ask("CREATE TABLE sold (id integer PRIMARY KEY)");
         ask("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')");
         // Restart immediately, before any standby has learned of the slot.
@@ -76,10 +76,10 @@ fn agents_create_advance_and_drop_logical_slot_copies_before_postgresql_17() {
         cluster.whole().await;
         let frozen =
             "SELECT count(*) FROM pg_replication_slots WHERE pg_is_in_recovery() AND xmin IS NOT NULL";
-        let forgets = || local_sql(&cluster, &first, frozen).is_ok_and(|n| n == "0");
+        let forgets = || try_local_sql(&cluster, &first, frozen).is_ok_and(|n| n == "0");
         wait_until(forgets, "the former leader to forget its standbys' feedback").await;
         let leader = cluster.leader().await;
-        let ask = |sql: &str| local_sql(&cluster, &leader, sql).unwrap();
+        let ask = |sql: &str| local_sql(&cluster, &leader, sql);
         ask("INSERT INTO sold SELECT generate_series(1, 50)");
         let seen = rows(&ask(READ));
         let position = "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE slot_name = 'cdc'";
@@ -88,13 +88,13 @@ fn agents_create_advance_and_drop_logical_slot_copies_before_postgresql_17() {
                 .stage
                 .plan
                 .data_nodes()
-                .all(|n| local_sql(&cluster, n, position).is_ok_and(|at| at == lsn))
+                .all(|n| try_local_sql(&cluster, n, position).is_ok_and(|at| at == lsn))
         };
         let confirmed = ask(position);
         wait_until(|| all_are_at(&confirmed), "the copies to follow").await;
         cluster.whole().await;
         check_decoding_continues_after_failover(&cluster, &leader, seen).await;
-        local_sql(&cluster, &cluster.leader().await, "SELECT pg_drop_replication_slot('cdc')").unwrap();
+        local_sql(&cluster, &cluster.leader().await, "SELECT pg_drop_replication_slot('cdc')");
         wait_until(|| all_are_at(""), "the copies to go").await;
         cluster.end().await;
     });
@@ -107,15 +107,15 @@ async fn check_decoding_continues_after_failover(
     leader: &PlannedNode,
     mut seen: BTreeSet<u32>,
 ) {
-    local_sql(cluster, leader, "INSERT INTO sold SELECT generate_series(51, 100)").unwrap();
+    local_sql(cluster, leader, "INSERT INTO sold SELECT generate_series(51, 100)");
     let term = cluster.term().await;
     fault::kill_node(&cluster.stage, leader);
     cluster.next_term(term).await;
     let next = cluster.leader().await;
-    local_sql(cluster, &next, "INSERT INTO sold SELECT generate_series(101, 150)").unwrap();
+    local_sql(cluster, &next, "INSERT INTO sold SELECT generate_series(101, 150)");
     wait_until(
         || {
-            seen.extend(local_sql(cluster, &next, READ).map(|text| rows(&text)).unwrap_or_default());
+            seen.extend(try_local_sql(cluster, &next, READ).map(|text| rows(&text)).unwrap_or_default());
             seen.len() == 150
         },
         "every row to arrive",

@@ -24,7 +24,7 @@ fn has_problem(status: &Status, words: &str) -> bool {
 }
 
 fn wal_receiver(cluster: &TestCluster, node: &PlannedNode) -> Pid {
-    Pid::from_raw(local_sql(cluster, node, "SELECT pid FROM pg_stat_wal_receiver").unwrap().parse().unwrap())
+    Pid::from_raw(local_sql(cluster, node, "SELECT pid FROM pg_stat_wal_receiver").parse().unwrap())
 }
 
 /// A frozen WAL receiver still shows as streaming. With one standby, commits wait for it.

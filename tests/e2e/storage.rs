@@ -9,7 +9,9 @@ use fault_matrix::fault;
 use playground::layout::PlannedNode;
 use postgres::RunAs;
 
-use crate::harness::{TestCluster, local_sql, require_root, run_test, tanist, try_tanist, wait_until};
+use crate::harness::{
+    TestCluster, local_sql, require_root, run_test, tanist, try_local_sql, try_tanist, wait_until,
+};
 
 /// Moves `path` to `volume` and leaves a link in its place.
 fn move_and_link(path: &Path, volume: &Path) {
@@ -34,7 +36,7 @@ async fn is_recloned_by(cluster: &TestCluster, node: &PlannedNode, cause: impl A
 }
 
 async fn wait_until_streaming(cluster: &TestCluster, node: &PlannedNode) {
-    let streams = || local_sql(cluster, node, "SELECT status FROM pg_stat_wal_receiver");
+    let streams = || try_local_sql(cluster, node, "SELECT status FROM pg_stat_wal_receiver");
     wait_until(|| streams().as_deref() == Ok("streaming"), "the new copy to stream").await;
     cluster.whole().await;
 }
@@ -47,10 +49,9 @@ fn reclone_keeps_linked_volumes_and_server_starts_despite_damaged_lock_files() {
         let (dir, name) = (cluster.stage.plan.node_dir(&standby), standby.name.as_str());
         let (pgdata, data, wal) = (dir.join("pgdata"), dir.join("data-volume"), dir.join("wal-volume"));
         let theirs = server_directory(cluster.stage.plan.node_dir(&primary).join("space"));
-        local_sql(&cluster, &primary, &format!("CREATE TABLESPACE space LOCATION '{}'", theirs.display()))
-            .unwrap();
+        local_sql(&cluster, &primary, &format!("CREATE TABLESPACE space LOCATION '{}'", theirs.display()));
         let has_space =
-            || local_sql(&cluster, &standby, "SELECT count(*) FROM pg_tablespace").as_deref() == Ok("3");
+            || try_local_sql(&cluster, &standby, "SELECT count(*) FROM pg_tablespace").as_deref() == Ok("3");
         wait_until(has_space, "the tablespace to be replayed").await;
         // On one host the standby's copy would overwrite the primary's tablespace.
         let refusal = try_tanist(&cluster, &["reinit", name]).unwrap_err();
@@ -78,7 +79,7 @@ fn reclone_keeps_linked_volumes_and_server_starts_despite_damaged_lock_files() {
         assert_eq!(fs::read_link(&pgdata).unwrap(), data);
         assert_eq!(fs::read_link(pgdata.join("pg_wal")).unwrap(), wal);
         let location = "SELECT pg_tablespace_location(oid) FROM pg_tablespace WHERE spcname = 'space'";
-        assert_eq!(local_sql(&cluster, &standby, location).unwrap(), ours.display().to_string());
+        assert_eq!(local_sql(&cluster, &standby, location), ours.display().to_string());
         assert!([&data, &wal, &ours].iter().all(|volume| !volume.join("tanist.new").exists()));
         cluster.end().await;
     });
@@ -128,7 +129,7 @@ fn a_mounted_data_directory_is_cloned_in_place_and_only_if_there_is_room() {
         assert!(!mount.0.join("lost+found").exists(), "a base backup of this member would fail");
 
         mount.leave_free(20);
-        let started = || local_sql(&cluster, &standby, "SELECT pg_postmaster_start_time()").unwrap();
+        let started = || local_sql(&cluster, &standby, "SELECT pg_postmaster_start_time()");
         let before = started();
         let refusal = try_tanist(&cluster, &["reinit", name]).unwrap_err();
         assert!(refusal.contains("TAN0461") && refusal.contains("Free up space"), "{refusal}");

@@ -9,7 +9,9 @@ use nix::unistd::Pid;
 use playground::layout::PlannedNode;
 use tokio_postgres::error::SqlState;
 
-use crate::harness::{TestCluster, WAIT_TIMEOUT, local_sql, require_root, run_test, tanist, wait_until};
+use crate::harness::{
+    TestCluster, WAIT_TIMEOUT, local_sql, require_root, run_test, tanist, try_local_sql, wait_until,
+};
 use crate::proxy::client;
 
 /// A statement that outlasts every timeout that Tanist applies to its own connections.
@@ -32,7 +34,7 @@ fn output(psql: Child) -> Vec<u8> {
 
 async fn wait_until_answer(cluster: &TestCluster, node: &PlannedNode, sql: &str, answer: &str) {
     let what = format!("{} to answer '{sql}' with '{answer}'", node.name);
-    wait_until(|| local_sql(cluster, node, sql).as_deref() == Ok(answer), &what).await;
+    wait_until(|| try_local_sql(cluster, node, sql).as_deref() == Ok(answer), &what).await;
 }
 
 #[test]
@@ -43,7 +45,7 @@ fn stalled_readers_bulk_loads_and_standby_queries_do_not_time_out() {
         let exported = tanist(&cluster, &["export", "libpq", "--user", "postgres", "--driver", "libpq"]);
         let proxy = cluster.stage.document().write_url;
         let urls = [exported.trim(), proxy.as_str()];
-        local_sql(&cluster, &leader, "CREATE TABLE loaded (line text); CREATE TABLE queried ()").unwrap();
+        local_sql(&cluster, &leader, "CREATE TABLE loaded (line text); CREATE TABLE queried ()");
         wait_until_answer(&cluster, &standby, "SELECT count(*) FROM queried", "0").await;
         let on_standby = format!("postgresql://postgres@127.0.0.1:{}/postgres", standby.postgres);
         let query = psql(&cluster, &on_standby, &format!("SELECT count(*) FROM queried; {STALL}"));
@@ -56,7 +58,7 @@ fn stalled_readers_bulk_loads_and_standby_queries_do_not_time_out() {
         locker.batch_execute("BEGIN; LOCK queried; SELECT pg_switch_wal()").await.unwrap();
         let wait = "CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN LOCK queried; RETURN NULL; END';
                     CREATE TRIGGER wait BEFORE INSERT ON loaded FOR EACH ROW EXECUTE FUNCTION wait()";
-        local_sql(&cluster, &leader, wait).unwrap();
+        local_sql(&cluster, &leader, wait);
         let dump =
             format!("COPY (SELECT repeat('x', 1048575) FROM generate_series(1, {MEGABYTES})) TO STDOUT");
         let readers = urls.map(|url| psql(&cluster, url, &dump));
@@ -103,15 +105,15 @@ fn short_replication_timeouts_apply_only_between_members() {
             cluster.whole().await;
         }
         let (leader, standby) = (cluster.leader().await, cluster.standby().await);
-        let walreceiver = local_sql(&cluster, &standby, "SELECT pid FROM pg_stat_wal_receiver").unwrap();
+        let walreceiver = local_sql(&cluster, &standby, "SELECT pid FROM pg_stat_wal_receiver");
         let witness = cluster.stage.pids(cluster.stage.plan.node("w1").unwrap()).agent.unwrap();
         for (name, receiver) in [(standby.name.as_str(), walreceiver.parse().unwrap()), ("w1", witness)] {
             let walsender =
                 format!("SELECT pid FROM pg_stat_replication WHERE application_name ~ '^{name}_'");
-            let before = local_sql(&cluster, &leader, &walsender).unwrap();
+            let before = local_sql(&cluster, &leader, &walsender);
             assert!(!before.is_empty(), "{name} does not stream");
             kill(Pid::from_raw(receiver), Signal::SIGSTOP).unwrap();
-            let ended = || local_sql(&cluster, &leader, &walsender).is_ok_and(|pid| pid != before);
+            let ended = || try_local_sql(&cluster, &leader, &walsender).is_ok_and(|pid| pid != before);
             wait_until(ended, "the walsender of a silent member to end").await;
             // The guard may have replaced a frozen agent already.
             let _ = kill(Pid::from_raw(receiver), Signal::SIGCONT);

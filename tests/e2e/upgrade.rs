@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 use playground::layout::PlannedNode;
 
 use crate::harness::{
-    TestCluster, binary, end_without_client_errors, local_sql, run_test, tanist, try_tanist, wait_until,
+    TestCluster, binary, end_without_client_errors, run_test, tanist, try_local_sql, try_tanist, wait_until,
     wait_until_async,
 };
 use crate::proxy::client;
@@ -163,7 +163,7 @@ async fn reload(cluster: &TestCluster, node: &PlannedNode) {
 async fn is_upgraded(cluster: &TestCluster, release: &Release, work_mem: &str) {
     for node in cluster.stage.plan.data_nodes() {
         assert!(runs_this_build(cluster, node), "{}", node.name);
-        let shown = || local_sql(cluster, node, "SHOW work_mem").as_deref() == Ok(work_mem);
+        let shown = || try_local_sql(cluster, node, "SHOW work_mem").as_deref() == Ok(work_mem);
         wait_until(shown, "the setting").await;
     }
     let through_proxy = client(&cluster.stage.document().write_url).await;

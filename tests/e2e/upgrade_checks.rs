@@ -134,15 +134,12 @@ fn soak_upgrade_needs_consent_to_a_long_pause_an_absent_member_and_lost_slots() 
             assert!(done["warnings"].to_string().contains(subject), "{done}");
         }
         let analyzed = "SELECT count(*) FROM pg_stats WHERE tablename = 'counted'";
-        assert_eq!(local_sql(&cluster, &primary, analyzed).unwrap(), "1");
+        assert_eq!(local_sql(&cluster, &primary, analyzed), "1");
         cluster.stage.start(&absent).unwrap();
         cluster.whole().await;
         follow_up_commands_are_idempotent(&cluster, &new);
         let version = "SELECT extversion FROM pg_extension WHERE extname = 'pg_stat_statements'";
-        assert_eq!(
-            done["extension_updates"][0]["available"],
-            local_sql(&cluster, &primary, version).unwrap()
-        );
+        assert_eq!(done["extension_updates"][0]["available"], local_sql(&cluster, &primary, version));
         cluster.end().await;
     });
 }
@@ -168,9 +165,7 @@ fn soak_dry_run_and_canceled_upgrade_leave_no_files() {
         );
         wait_until(|| !has_workspace(&cluster), "the workspaces to be removed").await;
         cluster.writes_flow().await;
-        assert!(
-            local_sql(&cluster, &cluster.leader().await, "SHOW server_version").unwrap().starts_with("15.")
-        );
+        assert!(local_sql(&cluster, &cluster.leader().await, "SHOW server_version").starts_with("15."));
         cluster.end().await;
     });
 }
@@ -208,7 +203,7 @@ fn document(text: &str) -> Value {
 
 fn run_all(cluster: &TestCluster, node: &PlannedNode, statements: &[&str]) {
     for statement in statements {
-        local_sql(cluster, node, statement).unwrap_or_else(|why| panic!("{statement}: {why}"));
+        local_sql(cluster, node, statement);
     }
 }
 

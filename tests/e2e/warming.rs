@@ -25,7 +25,7 @@ fn cached_percent(cluster: &TestCluster, node: &PlannedNode, table: &str) -> u32
         "SELECT count(*) * 819200 / pg_relation_size('{table}') FROM pg_buffercache \
          WHERE relfilenode = pg_relation_filenode('{table}') AND relforknumber = 0"
     );
-    local_sql(cluster, node, &query).unwrap().parse().unwrap()
+    local_sql(cluster, node, &query).parse().unwrap()
 }
 
 /// Creates the tables, and restarts all servers.
@@ -33,7 +33,7 @@ async fn begin_cold(cluster: &TestCluster) {
     let primary = cluster.leader().await;
     // Frozen pages are not written again, so that replay has no reason to load them.
     for statement in [TABLES, "VACUUM (FREEZE, ANALYZE)", "CHECKPOINT"] {
-        local_sql(cluster, &primary, statement).unwrap();
+        local_sql(cluster, &primary, statement);
     }
     tanist(cluster, &["settings", "set", "switchover_warming_s=0", "background_warming_rate_mb=0"]);
     tanist(cluster, &["restart"]);
@@ -44,7 +44,7 @@ async fn begin_cold(cluster: &TestCluster) {
 fn switchover_target_has_the_pages_that_the_primary_was_reading() {
     run_test(async {
         let cluster = TestCluster::begin_behind_proxy("warming").await;
-        let run = |node: &PlannedNode, query: &str| local_sql(&cluster, node, query).unwrap();
+        let run = |node: &PlannedNode, query: &str| local_sql(&cluster, node, query);
         begin_cold(&cluster).await;
         for (limit, setup, expected) in [("0", "", 0), ("60", NO_TID_SCANS, 100), ("60", HIDE_MODULE, 100)] {
             tanist(&cluster, &["settings", "set", &format!("switchover_warming_s={limit}")]);
@@ -72,7 +72,7 @@ fn switchover_target_has_the_pages_that_the_primary_was_reading() {
 
 fn file_of(cluster: &TestCluster, node: &PlannedNode, table: &str) -> PathBuf {
     let query = format!("SELECT current_setting('data_directory') || '/' || pg_relation_filepath('{table}')");
-    local_sql(cluster, node, &query).unwrap().into()
+    local_sql(cluster, node, &query).into()
 }
 
 /// The share of `table` that is in the operating system's cache.
@@ -106,7 +106,7 @@ fn candidates_read_the_primarys_pages_in_the_background_and_keep_their_shared_bu
             evict(&cluster, node, table);
         }
         let read = format!("SELECT count(*) FROM {HOT}; {FILLER}");
-        local_sql(&cluster, &primary, &read).unwrap();
+        local_sql(&cluster, &primary, &read);
         let objects = local_sql(&cluster, &primary, OBJECTS);
 
         wait_until(|| resident_percent(&cluster, &candidate, HOT) == 100, "the candidate's cache").await;
@@ -126,7 +126,7 @@ fn warm_target_reads_no_table_files_and_writes_its_dirty_buffers_before_the_swit
         let cluster = TestCluster::begin_behind_proxy_with("warm-target", on_disk).await;
         tanist(&cluster, &["settings", "set", "background_warming_rate_mb=0", "log_checkpoints=on"]);
         let (primary, target) = (cluster.leader().await, cluster.standby().await);
-        let run = |node: &PlannedNode, query: &str| local_sql(&cluster, node, query).unwrap();
+        let run = |node: &PlannedNode, query: &str| local_sql(&cluster, node, query);
         for statement in [TABLES, "VACUUM (FREEZE, ANALYZE)", "CHECKPOINT"] {
             run(&primary, statement);
         }

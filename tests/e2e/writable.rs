@@ -11,7 +11,9 @@ use nix::unistd::Pid;
 use playground::layout::PlannedNode;
 use postgres::RunAs;
 
-use crate::harness::{TestCluster, local_sql, require_root, run_test, tanist, try_tanist, wait_until};
+use crate::harness::{
+    TestCluster, local_sql, require_root, run_test, tanist, try_local_sql, try_tanist, wait_until,
+};
 use crate::recovery::{pgdata, server_log, session, wait_until_it_has_lasted};
 
 fn reports(status: &Status, code: &str, words: &str) -> bool {
@@ -57,7 +59,7 @@ fn write_failures_that_a_failover_cannot_fix_are_only_reported() {
 
         let on_standbys = |statement| {
             for node in cluster.stage.plan.data_nodes().filter(|node| node.name != primary.name) {
-                local_sql(&cluster, node, statement).unwrap();
+                local_sql(&cluster, node, statement);
             }
         };
         // Replay past the catalog lock first. A standby paused while holding it would block logins.
@@ -99,7 +101,7 @@ fn writability_check_uses_no_xids_when_idle_and_detects_smart_shutdown() {
             kill(Pid::from_raw(postmaster.unwrap()), Signal::SIGTERM).unwrap();
             let is_restarted = || {
                 cluster.stage.pids(&node).postmaster != postmaster
-                    && local_sql(&cluster, &node, "SELECT").is_ok()
+                    && try_local_sql(&cluster, &node, "SELECT").is_ok()
             };
             wait_until(is_restarted, "the shutdown to end").await;
             cluster.whole().await;
@@ -158,8 +160,7 @@ fn approaching_xid_wraparound_is_reported_and_does_not_block_an_election() {
         let node = cluster.leader().await;
         tanist(&cluster, &["settings", "set", "log_min_messages=error", "client_min_messages=error"]);
         // Removing this table's file stops autovacuum from resolving the wraparound.
-        let file =
-            local_sql(&cluster, &node, "CREATE TABLE old (); SELECT pg_relation_filepath('old')").unwrap();
+        let file = local_sql(&cluster, &node, "CREATE TABLE old (); SELECT pg_relation_filepath('old')");
         cluster.stage.stop(&node);
         let (dir, owner) = (pgdata(&cluster, &node), RunAs::for_server().unwrap());
         std::fs::remove_file(dir.join(file)).unwrap();

@@ -27,8 +27,7 @@ impl Company {
         let mut cluster = TestCluster::begin(name, 1).await;
         cluster.load.take().unwrap().finish().await;
         let (node, plan) = (cluster.leader().await, cluster.stage.plan.clone());
-        local_sql(&cluster, &node, "CREATE USER alice; CREATE USER bob; CREATE USER carol PASSWORD 'c'")
-            .unwrap();
+        local_sql(&cluster, &node, "CREATE USER alice; CREATE USER bob; CREATE USER carol PASSWORD 'c'");
         tanist(&cluster, &["settings", "set", "trusted_proxies=proxy-1"]);
         for rule in ["hostssl all carol all scram-sha-256 clientcert=verify-full", "hostssl all all all cert"]
         {
@@ -166,7 +165,7 @@ fn relayed_logins_do_not_reach_a_role_that_has_taken_the_name() {
     run_test(async {
         let company = Company::begin("company-role").await;
         let (cluster, node) = (&company.cluster, company.cluster.leader().await);
-        let (admin, port) = (|sql: &str| local_sql(cluster, &node, sql).unwrap(), company.ports[2]);
+        let (admin, port) = (|sql: &str| local_sql(cluster, &node, sql), company.ports[2]);
         admin("ALTER USER carol REPLICATION");
         for user in ["carol password=c replication=database", "carol password=c"] {
             company.wait_until_answer(user, "carol", "I am carol").await;

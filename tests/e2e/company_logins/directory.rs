@@ -81,7 +81,7 @@ async fn prepare(cluster: &TestCluster, directory: &Directory) -> (PlannedNode, 
     let ports = [add_local_proxy(cluster, &member).await.0, cluster.stage.plan.proxy.unwrap().write];
     let roles = "CREATE ROLE staff; CREATE USER alice PASSWORD 'stored' IN ROLE staff; CREATE USER bob IN ROLE staff; \
                  CREATE TABLE visits (who name DEFAULT session_user); GRANT ALL ON visits TO staff";
-    local_sql(cluster, &cluster.leader().await, roles).unwrap();
+    local_sql(cluster, &cluster.leader().await, roles);
     let search =
         format!("ldapbasedn=\"ou=people,{BASE}\" ldapbinddn=\"cn=admin,{BASE}\" ldapbindpasswd=hush-admin");
     for (host, options) in
@@ -145,7 +145,7 @@ fn every_client_is_checked_under_the_rule_for_its_own_address() {
         let terminate =
             "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = 'alice'";
         let primary = cluster.leader().await;
-        wait_until(|| local_sql(&cluster, &primary, terminate).unwrap().trim() == "0", "empty pools").await;
+        wait_until(|| local_sql(&cluster, &primary, terminate).trim() == "0", "empty pools").await;
         write(&clients[..1]).await;
         let error = clients[1].batch_execute("SELECT 1").await.unwrap_err();
         assert!(format!("{error:?}").contains("TAN0853"), "{error:?}");

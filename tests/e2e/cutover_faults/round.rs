@@ -17,7 +17,7 @@ use postgres::layout::WORKSPACES;
 
 use super::holds::{Hold, NEW_MAJOR, Point};
 use crate::backups::source::{self, sql};
-use crate::harness::{TestCluster, local_sql, wait_until, wait_until_async};
+use crate::harness::{TestCluster, try_local_sql, wait_until, wait_until_async};
 
 pub const CONTENTS: &str = "CREATE EXTENSION amcheck;
     CREATE TABLE stock (id int PRIMARY KEY, note text);
@@ -97,7 +97,7 @@ impl Round {
         for node in cluster.stage.plan.data_nodes() {
             assert_eq!(sql(cluster, node, MAJOR), major, "{}", node.name);
             assert_eq!(sql(cluster, node, &hash_below(first_client)), earlier_rows, "{}", node.name);
-            let is_equal = || local_sql(cluster, node, &hash_below(u32::MAX)).as_ref() == Ok(&all_rows);
+            let is_equal = || try_local_sql(cluster, node, &hash_below(u32::MAX)).as_ref() == Ok(&all_rows);
             wait_until(is_equal, &format!("{} to have the primary's rows", node.name)).await;
             sql(cluster, node, CHECK_INDEXES);
         }

@@ -10,7 +10,7 @@ use crate::backups::commands::json;
 use crate::backups::host::Host;
 use crate::backups::repository::Repository;
 use crate::backups::source::{MANUAL, archive_wal, backup, enable, sql};
-use crate::harness::{TestCluster, local_sql, run_test, tanist, wait_until};
+use crate::harness::{TestCluster, run_test, tanist, try_local_sql, wait_until};
 
 /// Only the distribution's PostgreSQL has pg_cron.
 const POSTGRESQL: &str = "/usr/lib/postgresql/15";
@@ -132,7 +132,7 @@ fn soak_a_launcher_that_waits_for_a_standby_does_not_block_a_shutdown() {
         // A spread checkpoint of this table takes minutes, and must not be taken for the shutdown's progress.
         sql(&cluster, &primary, "CHECKPOINT; CREATE TABLE dirty (n int) WITH (fillfactor = 10)");
         sql(&cluster, &primary, "INSERT INTO dirty SELECT generate_series(1, 100000)");
-        local_sql(&cluster, &primary, "SELECT pg_backup_start('spread')").unwrap_err();
+        try_local_sql(&cluster, &primary, "SELECT pg_backup_start('spread')").unwrap_err();
         wait_until_active(&cluster, &primary, "wait_event = 'CheckpointWriteDelay'").await;
         stage.plan.data_nodes().filter(|node| node.name != primary.name).for_each(|node| stage.kill(node));
         // The launcher commits a record of the job's failure.
