@@ -9,12 +9,11 @@ use cluster::NodeId;
 
 /// How long to wait for a new primary while no member reports progress.
 const SETTLED_LIMIT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How often to poll all agents while the first one reports a change in progress, in case that agent is
-/// partitioned. Polls are limited because each costs a TLS handshake on a busy host.
-const POLL_ALL_INTERVAL: Duration = Duration::from_millis(500);
-/// If the first agent takes longer than this to respond, all agents are queried.
-const FIRST_AGENT_LIMIT: Duration = Duration::from_millis(100);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
+const POLL_ALL_INTERVAL_MIN: Duration = Duration::from_millis(500);
+/// How long a requested switchover may be missing from the status before it counts as canceled.
+const REQUEST_DELAY_MAX: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, PartialEq, Eq, strum::Display)]
 #[strum(serialize_all = "lowercase")]
@@ -35,8 +34,12 @@ pub async fn wait_for_leader(
         before.rds.as_ref().map_or(SETTLED_LIMIT, |policy| Duration::from_millis(policy.work_limit_ms()));
     let (mut waited, mut advanced, mut asked_all) = (None, began, began);
     while advanced.elapsed() < limit {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        if asked_all.elapsed() < POLL_ALL_INTERVAL && is_in_progress(client).await {
+        // Polls become less frequent, because each costs a TLS handshake on a busy host.
+        let interval = (began.elapsed() / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
+        tokio::time::sleep(interval).await;
+        // The first agent might be partitioned, so all are asked now and then, and before giving up.
+        let asks_all = asked_all.elapsed() >= POLL_ALL_INTERVAL_MIN.max(interval * 4);
+        if !asks_all && is_in_progress(client, interval * 2).await && advanced.elapsed() < limit {
             continue;
         }
         asked_all = Instant::now();
@@ -65,7 +68,7 @@ pub async fn wait_for_leader(
             && now.term == before.term
             && now.switchover.is_none()
             && now.has_open_primary()
-            && began.elapsed() > POLL_INTERVAL * 4
+            && began.elapsed() > REQUEST_DELAY_MAX
         {
             let events = client.history_since(0).await.unwrap_or_default();
             let why = events.last().map_or(String::new(), |e| format!(": {}", e.what));
@@ -77,12 +80,12 @@ pub async fn wait_for_leader(
     )
 }
 
-/// Whether the first of several agents reports a switchover or failover in progress. Only a poll of all
-/// agents decides the outcome.
-async fn is_in_progress(client: &Client) -> bool {
+/// Whether the first of several agents answers within `limit` that a change is in progress. Only a poll
+/// of all agents decides the outcome.
+async fn is_in_progress(client: &Client, limit: Duration) -> bool {
     let [first, _, ..] = client.urls.as_slice() else { return false };
     let first = client.only(first.clone());
-    let answer = tokio::time::timeout(FIRST_AGENT_LIMIT, first.current_status()).await;
+    let answer = tokio::time::timeout(limit, first.current_status()).await;
     matches!(answer, Ok(Ok(status)) if !status.has_open_primary() || status.switchover.is_some())
 }
 
