@@ -17,6 +17,7 @@ const NO_TID_SCANS: &str = "ALTER DATABASE postgres SET enable_tidscan = off";
 /// Changes enough of the primary's buffers to cause a new list.
 const FILLER: &str = "CREATE TABLE filler (n int, note text) WITH (fillfactor = 10);
     INSERT INTO filler SELECT n, repeat('x', 600) FROM generate_series(1, 2500) n";
+const LOADERS: &str = "SELECT pid FROM pg_stat_activity WHERE query LIKE 'DO %pg_filenode_relation%'";
 const HOT: &str = "\"hot table\"";
 const OBJECTS: &str = "SELECT (SELECT count(*) FROM pg_proc), (SELECT count(*) FROM pg_extension)";
 
@@ -61,6 +62,8 @@ fn switchover_target_has_the_pages_that_the_primary_was_reading() {
             let scans = format!("SELECT seq_scan FROM pg_stat_user_tables WHERE relid = '{HOT}'::regclass");
             let scanned = run(target, &scans);
             tanist(&cluster, &["switchover", "--to", target.name.as_str()]);
+            // A session reports its scans at the latest when it ends.
+            wait_until(|| run(target, LOADERS).is_empty(), "the end of the loading session").await;
             assert_eq!(run(target, &scans), scanned);
             assert_eq!([HOT, "unread"].map(|table| cached_percent(&cluster, target, table)), [expected, 0]);
             assert_eq!(run(target, OBJECTS), objects);

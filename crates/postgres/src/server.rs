@@ -15,7 +15,7 @@ use crate::replication::slot_copies::SlotCopies;
 use crate::replication::slots::{self, SlotNeed};
 use crate::replication::source::SourceConnector;
 use crate::replication::sync_standbys::SyncStandbys;
-use crate::replication::warming::Prefetcher;
+use crate::replication::warming::{Loader, Prefetcher};
 use crate::settings::ConfigManager;
 use crate::settings::pending::PendingRestart;
 use crate::settings::roles::Roles;
@@ -45,6 +45,8 @@ pub struct LocalServer {
     pub sync: Arc<SyncStandbys>,
     /// Limits the rate of base backups.
     pub pacer: Arc<Pacer>,
+    /// Warms the cache of a switchover's target.
+    pub page_loader: Loader,
     /// Keeps the cache of a standby warm.
     pub prefetcher: Prefetcher,
     /// Connects to upstream servers: the primary, or the servers of a standby cluster's source.
@@ -103,6 +105,7 @@ impl LocalServer {
         };
         let prober = Prober::new(pg.clone(), parts);
         Self {
+            page_loader: Loader::new(pg.clone()),
             prefetcher: Prefetcher::new(pg.clone()),
             pg,
             failures,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use host_config::HostConfig;
-use postgres::{LocalServer, restartpoint, unlogged, warming};
+use postgres::{LocalServer, restartpoint, unlogged};
 use serde_json::json;
 use tokio::runtime::Handle;
 
@@ -29,7 +29,7 @@ pub(super) async fn answer(
                 let obstacle = local.rebuilder.copy_obstacle(&primary, &replica, may_discard).await?;
                 json!(obstacle.map(|why| why.to_string()))
             }
-            StorageCall::LoadPages(batch) => json!(warming::load(&local.pg, batch).await?),
+            StorageCall::LoadPages(batch) => json!(local.page_loader.run(batch).await?),
             StorageCall::PrefetchPages(request) => json!(local.prefetcher.run(request).await?),
             StorageCall::Restartpoint(lsn) => json!(restartpoint::complete(&local.pg, lsn).await?),
             StorageCall::UnloggedTables => {

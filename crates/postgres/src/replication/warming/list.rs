@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use guard::cgroup::memory::Spare;
-use itertools::Itertools as _;
 use os::sync::Mutex;
 use rustix::fs::statvfs;
 use tokio::runtime::Handle;
@@ -21,7 +20,7 @@ use crate::blocking::off_loop;
 use crate::config::capacity::spare_memory_bytes;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
-use crate::sql::{ANSWER_LIMIT, read, text};
+use crate::sql::{ANSWER_LIMIT, read};
 
 const WHAT: &str = "list its shared buffers";
 /// Returns no row if `pg_buffercache` is not installed on this host, or the server cannot create a function.
@@ -29,17 +28,25 @@ const BUFFERS: &str = "SELECT setting FROM pg_settings, pg_available_extensions 
     WHERE pg_settings.name = 'shared_buffers' AND e.name = 'pg_buffercache' AND NOT pg_is_in_recovery()";
 /// Twice the memory that the module allocates for each buffer.
 const BYTES_PER_BUFFER: u64 = 64;
-/// Groups the pages by megabyte of their file, and returns the most used groups first. Groups of one database stay
-/// together where possible, because the standby connects to each.
-const DECLARE: &str = "CREATE FUNCTION pg_temp.buffers() RETURNS SETOF record LANGUAGE c
-        AS 'pg_buffercache', 'pg_buffercache_pages';
+/// Hashing spares the server a sort of all buffers. Before PostgreSQL 13, a hash table could exceed `work_mem`
+/// without limit, so those versions sort.
+const CHOOSE_PLAN: &str = "SELECT set_config('enable_hashagg', can_spill::text, false),
+        set_config('enable_sort', (NOT can_spill)::text, false)
+    FROM (SELECT current_setting('server_version_num')::int >= 130000 AS can_spill) server";
+/// Returns a row for each `PageGroup` of 128 pages, the most used groups first. Groups of one database stay
+/// together where possible, because the standby connects to each. The function is called in a select list, because
+/// the server would copy its rows to a temporary file if it were in `FROM`.
+const DECLARE: &str = "CREATE FUNCTION pg_temp.buffers()
+        RETURNS TABLE (id int4, file oid, tablespace oid, database oid, fork int2, page int8, dirty bool, uses int2)
+        LANGUAGE c AS 'pg_buffercache', 'pg_buffercache_pages';
     DECLARE hot NO SCROLL CURSOR FOR
-    SELECT database, tablespace, file, string_agg(page::text, ' ' ORDER BY page) AS pages
-    FROM pg_temp.buffers()
-        AS (id int4, file oid, tablespace oid, database oid, fork int2, page int8, dirty bool, uses int2)
+    SELECT database, tablespace, file, page / 128 * 128 AS start,
+        coalesce(bit_or(1::int8 << (page & 63)::int) FILTER (WHERE page & 64 = 0), 0) AS low,
+        coalesce(bit_or(1::int8 << (page & 63)::int) FILTER (WHERE page & 64 <> 0), 0) AS high
+    FROM (SELECT (buffer).* FROM (SELECT pg_temp.buffers() AS buffer) records) buffers
     WHERE fork = 0 AND database <> 0
-    GROUP BY database, tablespace, file, page / 128
-    ORDER BY round(avg(uses)) DESC, database, tablespace, file, page / 128";
+    GROUP BY database, tablespace, file, start
+    ORDER BY round(avg(uses)) DESC, database, tablespace, file, start";
 const FETCH: &str = "FETCH 256 FROM hot";
 /// The server's temporary files for the list may take this fraction of the free space.
 const FREE_SPACE_DIVISOR: u64 = 10;
@@ -95,7 +102,8 @@ impl HotPages {
         let free_kb = volume.f_bavail.saturating_mul(volume.f_frsize) >> 10;
         let begin = format!(
             "SET statement_timeout = {limit}; SET idle_in_transaction_session_timeout = {limit};
-            SET temp_tablespaces = ''; SET temp_file_limit = {}; BEGIN; {DECLARE}",
+            SET work_mem = '16MB'; SET temp_tablespaces = ''; SET temp_file_limit = {};
+            {CHOOSE_PLAN}; BEGIN; {DECLARE}",
             i32::try_from(free_kb / FREE_SPACE_DIVISOR).unwrap_or(i32::MAX),
             limit = limit.as_millis()
         );
@@ -202,7 +210,8 @@ fn parse_group(row: &SimpleQueryRow) -> Option<PageGroup> {
         database: read(row, "database")?,
         tablespace: read(row, "tablespace")?,
         file: read(row, "file")?,
-        pages: text(row, "pages")?.split(' ').map(str::parse).try_collect().ok()?,
+        start: read(row, "start")?,
+        bitmap: [read(row, "low")?, read(row, "high")?].map(i64::cast_unsigned),
     })
 }
 

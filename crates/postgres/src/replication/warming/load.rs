@@ -6,8 +6,13 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use itertools::Itertools as _;
+use os::sync::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use super::{FIRST_USER_FILE, PAGE_BYTES, PageGroup, READ_PAGES_MAX, read_ahead};
 use crate::blocking::off_loop;
@@ -20,29 +25,82 @@ use crate::sql::SqlConnection;
 const SAMPLES: [usize; 2] = [8, 128];
 /// The pages that one transaction loads. It is short, so that replay hardly waits for its lock.
 const SCAN_PAGES_MAX: usize = 1024;
+/// How long a connection stays open for the next batch. If the pages are buffered already, a login costs several
+/// times as much as the rest of a batch.
+const IDLE_LIMIT: Duration = Duration::from_secs(1);
 
-/// Loads `batch` on the local standby. It skips what the standby lacks, or cannot lock at once. Returns the
-/// size of its shared buffers in bytes.
-pub async fn load(pg: &Instance, batch: Vec<PageGroup>) -> Result<u64> {
-    let log = |why: &Error| tracing::debug!(%why, "could not load pages into the shared buffers");
-    for (database, mut groups) in batch.into_iter().into_group_map_by(|group| group.database) {
+/// Unless it is reused, the connection closes after `IDLE_LIMIT`, or when this is dropped.
+struct IdleConnection {
+    database: u32,
+    sql: Weak<SqlConnection>,
+    /// The task that holds the strong reference. Dropping the set aborts it.
+    _owner: JoinSet<()>,
+}
+
+impl IdleConnection {
+    fn new(database: u32, sql: Arc<SqlConnection>) -> Self {
+        let weak = Arc::downgrade(&sql);
+        let owner = async move {
+            sleep(IDLE_LIMIT).await;
+            drop(sql);
+        };
+        Self { database, sql: weak, _owner: JoinSet::from_iter([owner]) }
+    }
+
+    fn reuse(self, database: u32) -> Option<Arc<SqlConnection>> {
+        self.sql.upgrade().filter(|sql| self.database == database && !sql.is_closed())
+    }
+}
+
+pub struct Loader {
+    pg: Arc<Instance>,
+    idle: Mutex<Option<IdleConnection>>,
+}
+
+impl Loader {
+    pub(crate) fn new(pg: Arc<Instance>) -> Self {
+        Self { pg, idle: Mutex::new(None) }
+    }
+
+    /// Loads `batch` on the local standby. It skips what the standby lacks, or cannot lock at once. Returns the
+    /// size of its shared buffers in bytes.
+    pub async fn run(&self, batch: Vec<PageGroup>) -> Result<u64> {
+        for (database, groups) in batch.into_iter().into_group_map_by(|group| group.database) {
+            self.load_database(database, groups).await?;
+        }
+        let query = "SELECT pg_size_bytes(current_setting('shared_buffers'))";
+        let bytes = self.pg.shared_sql().await?.value("show its shared_buffers", query).await?;
+        bytes.parse().map_err(|_| Error::BadAnswer("invalid size of the shared buffers".into()))
+    }
+
+    async fn load_database(&self, database: u32, mut groups: Vec<PageGroup>) -> Result<()> {
+        let log = |why: &Error| tracing::debug!(%why, "could not load pages into the shared buffers");
         let has_tables = groups.iter().any(|group| group.file >= FIRST_USER_FILE);
-        let sql = if has_tables { connect(pg, database).await.inspect_err(log).ok() } else { None };
+        let sql = if has_tables { self.connection(database).await.inspect_err(log).ok() } else { None };
         if let Some(sql) = &sql {
             let _ = remove_buffered(sql, &mut groups).await.inspect_err(log);
         }
-        let (pgdata, owner) = (pg.site.dir.pgdata(), pg.site.run_as);
+        let (pgdata, owner) = (self.pg.site.dir.pgdata(), self.pg.site.run_as);
         let read = off_loop(move || {
             owner.with_file_permissions(|| read_files(&pgdata, &groups));
             Ok(groups)
         });
-        if let (groups, Some(sql)) = (read.await?, &sql) {
-            let _ = scan_tables(sql, &groups).await.inspect_err(log);
+        // After a failed scan, the connection may still be busy, and so is not kept.
+        if let (groups, Some(sql)) = (read.await?, sql)
+            && scan_tables(&sql, &groups).await.inspect_err(log).is_ok()
+        {
+            *self.idle.lock() = Some(IdleConnection::new(database, sql));
+        }
+        Ok(())
+    }
+
+    async fn connection(&self, database: u32) -> Result<Arc<SqlConnection>> {
+        let idle = self.idle.lock().take();
+        match idle.and_then(|idle| idle.reuse(database)) {
+            Some(sql) => Ok(sql),
+            None => connect(&self.pg, database).await.map(Arc::new),
         }
     }
-    let query = "SELECT pg_size_bytes(current_setting('shared_buffers'))";
-    let bytes = pg.shared_sql().await?.value("show its shared_buffers", query).await?;
-    bytes.parse().map_err(|_| Error::BadAnswer("invalid size of the shared buffers".into()))
 }
 
 /// Announces all reads before it waits for the first, so that the disk can serve them concurrently.
@@ -73,7 +131,7 @@ async fn connect(pg: &Instance, database: u32) -> Result<SqlConnection> {
 fn pages_by_relation(groups: &[PageGroup]) -> BTreeMap<(u32, u32), Vec<u32>> {
     let mut relations = BTreeMap::<_, Vec<u32>>::new();
     for group in groups.iter().filter(|group| group.file >= FIRST_USER_FILE) {
-        relations.entry((group.tablespace, group.file)).or_default().extend(&group.pages);
+        relations.entry((group.tablespace, group.file)).or_default().extend(group.pages());
     }
     relations
 }

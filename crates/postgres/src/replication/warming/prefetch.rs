@@ -166,10 +166,12 @@ impl Prefetcher {
 
 #[cfg(test)]
 mod tests {
+    use super::super::bitmap_of;
     use super::*;
 
     fn request(cumulative_mb: u64) -> PrefetchRequest {
-        let batch = vec![PageGroup { database: 5, tablespace: 1, file: 1, pages: (0..128).collect() }];
+        let batch =
+            vec![PageGroup { database: 5, tablespace: 1, file: 1, start: 0, bitmap: bitmap_of(0..128) }];
         PrefetchRequest {
             batch,
             cumulative_bytes: cumulative_mb << 20,
@@ -205,7 +207,8 @@ mod tests {
                 database: 5,
                 tablespace: 1,
                 file,
-                pages: (0..128).step_by(step).collect(),
+                start: 0,
+                bitmap: bitmap_of((0..128).step_by(step)),
             };
             let mut pages = HotPages::from_groups(directory.path(), (0..1300).map(group)).await.unwrap();
             let mut remaining = (0..).map(group);

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 
 use tokio_postgres::SimpleQueryRow;
 
-use super::{FIRST_USER_FILE, GROUP_PAGES, PageGroup};
+use super::{FIRST_USER_FILE, GROUP_PAGES, PageGroup, bitmap_of};
 use crate::error::Result;
 use crate::instance::Instance;
 use crate::sql::{SqlConnection, read};
@@ -68,9 +68,9 @@ fn pages_within(relations: Vec<Relation>, mut buffers: u32) -> impl Iterator<Ite
     let fits =
         move |relation: &Relation| buffers.checked_sub(relation.pages).map(|left| buffers = left).is_some();
     relations.into_iter().filter(fits).flat_map(|Relation { database, tablespace, file, pages, .. }| {
-        (0..pages).step_by(GROUP_PAGES as usize).map(move |first| {
-            let pages = (first..pages.min(first + GROUP_PAGES)).collect();
-            PageGroup { database, tablespace, file, pages }
+        (0..pages).step_by(GROUP_PAGES as usize).map(move |start| {
+            let bitmap = bitmap_of(0..GROUP_PAGES.min(pages - start));
+            PageGroup { database, tablespace, file, start, bitmap }
         })
     })
 }
@@ -84,7 +84,7 @@ mod tests {
         let relation =
             |(file, pages)| Relation { database: 5, tablespace: 1, file, pages, uses_per_1000_pages: 1 };
         let groups = pages_within([(1, 200), (2, 150), (3, 100)].map(relation).into(), 300);
-        let found: Vec<_> = groups.map(|group| (group.file, group.pages[0], group.pages.len())).collect();
+        let found: Vec<_> = groups.map(|group| (group.file, group.start, group.pages().count())).collect();
         assert_eq!(found, [(1, 0, 128), (1, 128, 72), (3, 0, 100)]);
     }
 }
