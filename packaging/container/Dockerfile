@@ -1,4 +1,4 @@
-# Adds Tanist to a base image. Copy the `tanist` binary into this directory first.
+# Adds Tanist to a base image. First put the `tanist` binary and its `copyright` file (tools/notices) in this directory.
 #
 # The base provides the PostgreSQL server and clients, bash, and nss_wrapper for user IDs without a passwd entry.
 ARG BASE_IMAGE=postgres:17-bookworm
@@ -17,6 +17,7 @@ RUN if [ -n "$EXTRA_PACKAGES" ]; then \
       apt-get update && apt-get install --yes --no-install-recommends $EXTRA_PACKAGES && rm -rf /var/lib/apt/lists/*; \
     fi
 COPY tanist tanist-entrypoint /usr/bin/
+COPY copyright /usr/share/doc/tanist/
 # New volumes inherit these owners. Group 0 is the group of a user ID that the image does not know.
 RUN tanist --version && psql --version \
     && install -d -o 999 -g 0 -m 770 /var/lib/tanist /backups /secrets/member /secrets/proxy

@@ -1,4 +1,4 @@
-"""Checks the rendered chart without running it."""
+"""Checks the rendered chart without running it. Start it with tools/chart."""
 
 import base64
 import shutil
@@ -6,10 +6,10 @@ import tomllib
 from typing import Any
 
 import yaml
-from stage import CHECKOUT, STAGE, attempt, run
+from stage import CHECKOUT, STAGE, attempt, run, step
 
 CHART = "packaging/helm/tanist"
-RELEASED = "7a4e9bcd"
+RELEASES = ["7a4e9bcd", "86064053"]
 EVERY_OPTION = """
 enabled: true
 nameOverride: db
@@ -73,7 +73,8 @@ def check_chart() -> None:
         result = attempt("helm", "template", release, CHART, "--set", values)
         assert result.returncode != 0 and named in result.stderr, result
     check_settings()
-    check_released_chart_upgrades()
+    for commit in RELEASES:
+        check_released_chart_upgrades(commit)
     check_as_dependency()
 
 
@@ -123,16 +124,19 @@ def check_settings() -> None:
         assert changed[name]["spec"]["template"] == render("")[name]["spec"]["template"]
 
 
-def check_released_chart_upgrades() -> None:
-    run("git", "-C", CHECKOUT, "archive", "--prefix=released/", "-o", STAGE / "released.tar", f"{RELEASED}:{CHART}")
+def check_released_chart_upgrades(commit: str) -> None:
+    run("git", "-C", CHECKOUT, "archive", f"--prefix={commit}/", "-o", STAGE / "released.tar", f"{commit}:{CHART}")
     run("tar", "-xf", "released.tar")
-    old, new = render("", "released"), render("commonLabels: {a: b}")
+    old, new = render("", commit), render("commonLabels: {a: b}")
     for name, manifest in old.items():
+        # These Services are named after a checksum, so an upgrade replaces them.
+        if name.startswith(("Service/shop-updated-", "Service/shop-proposed-")):
+            continue
         for field in ["selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates", "clusterIP"]:
-            assert manifest["spec"].get(field) == new[name]["spec"].get(field), (name, field)
+            assert manifest.get("spec", {}).get(field) == new[name].get("spec", {}).get(field), (commit, name, field)
     # `helm upgrade --reuse-values` renders the new templates with the old defaults.
-    shutil.copytree(STAGE / CHART, STAGE / "reused")
-    shutil.copy(STAGE / "released/values.yaml", STAGE / "reused")
+    shutil.copytree(STAGE / CHART, STAGE / "reused", dirs_exist_ok=True)
+    shutil.copy(STAGE / commit / "values.yaml", STAGE / "reused")
     assert render("", "reused") == render("")
 
 
@@ -149,3 +153,8 @@ def check_as_dependency() -> None:
     pod = manifests["Pod/application"]["spec"]
     assert [m["name"] for m in pod["initContainers"][0]["volumeMounts"]] == [v["name"] for v in pod["volumes"]]
     assert "member-secret" not in str(pod)
+
+
+if __name__ == "__main__":
+    with step("chart"):
+        check_chart()

@@ -7,7 +7,6 @@ import sys
 import threading
 from pathlib import Path
 
-from chart import check_chart
 from pods import check_pods
 from stage import CHECKOUT, STAGE, attempt, run, run_guide, step, wait_until
 
@@ -17,6 +16,7 @@ LOG_LINES = 60
 def build_image(binary: Path, base: Path) -> None:
     (STAGE / "bin").mkdir()
     (STAGE / "bin/tanist").symlink_to(binary.resolve())
+    (STAGE / "tools").symlink_to(CHECKOUT / "tools")
     os.environ.update(PATH=f"{STAGE}/bin:{os.environ['PATH']}", IMAGE="tanist")
     # The base takes the name, the stop signal and the volume of the image that the guide uses.
     changes = ["--change=STOPSIGNAL SIGINT", "--change=ENV PATH=/usr/sbin:/usr/bin:/sbin:/bin"]
@@ -48,14 +48,13 @@ def check_compose() -> None:
 
 def main() -> None:
     binary, base, *names = sys.argv[1:]
-    tests = {"chart": check_chart, "compose": check_compose, "pods": check_pods}
+    tests = {"compose": check_compose, "pods": check_pods}
     if not set(names) <= tests.keys():
-        sys.exit("usage: tools/containers [chart] [compose] [pods]")
+        sys.exit("usage: tools/containers [compose] [pods]")
     shutil.copytree(CHECKOUT / "packaging", STAGE / "packaging")
     try:
-        if names != ["chart"]:
-            with step("image"):
-                build_image(Path(binary), Path(base))
+        with step("image"):
+            build_image(Path(binary), Path(base))
         for name, test in tests.items():
             if name in names or not names:
                 with step(name):
