@@ -1,10 +1,13 @@
 # What people type. Each target works from a fresh clone, as root or as an ordinary user, and may be run twice.
 # The longer scripts are in tools/.
 
-SOAK = soak-simulator soak-fuzz soak-conformance soak-proxy soak-versions soak-e2e soak-guides soak-containers soak-rds soak-packages
+# soak-fuzz is last, because it saves a failing input in the work tree, after which nothing is recorded.
+SOAK = soak-simulator soak-conformance soak-proxy soak-versions soak-e2e soak-guides soak-containers soak-rds soak-packages soak-fuzz
+# Each of these runs the recipe run-TARGET, and records the result in docs/internals/soak.md.
+RECORDED = $(SOAK) test-kubernetes test-arm64
 
 .DEFAULT_GOAL := help
-.PHONY: help demo check test test-all test-rest test-kubernetes test-arm64 docs storm soak $(SOAK) faults bench bench-proxy install deb dist release
+.PHONY: help demo check test test-all test-rest advisories docs storm soak $(RECORDED) $(RECORDED:%=run-%) faults bench bench-proxy install deb dist release
 .NOTPARALLEL:
 
 PREFIX ?= /usr/local
@@ -16,7 +19,7 @@ BINARY = $(TARGET_DIR)/release/tanist
 ON_DISK = TANIST_TEST_DATA_DIR="$${TANIST_TEST_DATA_DIR:-/var/tmp}" tools/test-env
 
 help: ## show this list
-	@sed -n 's/^\([a-z0-9-]*\):.*## /  make \1\t/p' $(firstword $(MAKEFILE_LIST)) | expand -t 25
+	@sed -n 's/^run-//; s/^\([a-z0-9-]*\):.*## /  make \1\t/p' $(firstword $(MAKEFILE_LIST)) | expand -t 25
 
 demo: ## run a local cluster under load through a switchover, a crash and a host failure
 	@tools/install demo
@@ -34,14 +37,17 @@ test-all: ## run everything that CI runs (KEEP_GOING=1 continues after a failure
 test-rest: ## run only what test-all adds to test
 	@tools/test rest
 
-test-kubernetes: ## test the Helm chart on a real Kubernetes (root, cgroup v1; ONLY=list names the scenarios)
+run-test-kubernetes: ## test the Helm chart on a real Kubernetes (root, cgroup v1; ONLY=list names the scenarios)
 	@tools/install kubernetes
 	@cargo build --locked --quiet --package tanist
 	@tools/kubernetes $(ONLY)
 
-test-arm64: ## cross-build for arm64, and run the unit tests and the demo under emulation (root)
+run-test-arm64: ## cross-build for arm64, and run the unit tests and the demo under emulation (root)
 	@tools/install arm64
 	@tools/arm64 $(ONLY)
+
+advisories: ## check the dependencies for security advisories (downloads the RustSec database)
+	@tools/deny advisories
 
 docs: ## regenerate the pages of docs/reference that come from the source code
 	TANIST_WRITE_DOCS=1 cargo test --locked --quiet --workspace --lib --bins --features tanist/aws reference_page_is_current
@@ -50,56 +56,61 @@ docs: ## regenerate the pages of docs/reference that come from the source code
 storm: ## run randomized simulations (SEEDS=1..5001)
 	cargo run --locked --profile sim --quiet --package sim -- --seeds $(or $(SEEDS),1..5001)
 
-soak: ## run all of the following long tests, continuing after a failure (several hours)
-	@$(MAKE) --no-print-directory --keep-going $(SOAK)
+soak: ## run the following long tests, except those that have passed at this commit (several hours)
+	@tools/soak-record --resume $(SOAK)
 
-soak-simulator: ## run randomized simulations with new seeds (HOURS=1)
+$(RECORDED):
+	@tools/soak-record $@
+
+run-soak-simulator: ## run randomized simulations with new seeds (HOURS=1)
 	@tools/soak $(or $(HOURS),1)
 
-soak-fuzz: ## fuzz each parser (FUZZ_SECONDS=300)
+run-soak-fuzz: ## fuzz each parser (FUZZ_SECONDS=300)
 	@tools/install fuzz
 	@tools/fuzz $(or $(FUZZ_SECONDS),300)
 
-soak-conformance: ## check the assumptions about PostgreSQL, and the WAL reader, on 16 to 18
+run-soak-conformance: ## check the assumptions about PostgreSQL, and the WAL reader, on 16 to 18
 	@tools/install test-all
 	@$(ON_DISK) tools/conformance
 	@bins=$$(tools/postgresql 16) && bins=$$bins:$$(tools/postgresql 17) && bins=$$bins:$$(tools/postgresql 18) && \
 		TANIST_TEST_PG_BINS="$$bins" $(ON_DISK) cargo test --locked --package postgres --test wal
 
-soak-proxy: export TANIST_DIFFERENTIAL_SEEDS = $(or $(WORKLOADS),1..10001)
-soak-proxy: ## compare the proxy with a direct connection on random workloads (WORKLOADS=1..10001)
+run-soak-proxy: export TANIST_DIFFERENTIAL_SEEDS = $(or $(WORKLOADS),1..10001)
+run-soak-proxy: ## compare the proxy with a direct connection on random workloads (WORKLOADS=1..10001)
 	@tools/install test-all
 	@$(ON_DISK) cargo test --locked --package proxy --test differential -- --nocapture
 	@bin=$$(tools/postgresql 18) && TANIST_DIFFERENTIAL_BIN="$$bin" \
 		$(ON_DISK) cargo test --locked --package proxy --test differential -- --nocapture
 
-soak-versions: ## run clusters on PostgreSQL 11 to 18
+run-soak-versions: ## run clusters on PostgreSQL 11 to 18
 	@tools/install test-all
 	@$(ON_DISK) tools/versions
 	@bin=$$(tools/postgresql 17) && TANIST_E2E_PG_BIN="$$bin" \
 		$(ON_DISK) cargo test --locked --package e2e -- --test-threads 1 failover:: secrets:: settings:: slots:: operations:: worst::
 
-soak-e2e: ## run the slow end-to-end tests
+run-soak-e2e: ## run the slow end-to-end tests
 	@tools/install test-all
 	@$(ON_DISK) cargo test --locked --package e2e -- --test-threads 1 ::soak_
 
-soak-guides: ## run the slow guides of the manual
+run-soak-guides: ## run the slow guides of the manual
 	@tools/install test-all
 	@cargo build --locked --quiet --package tanist
 	@$(ON_DISK) tools/handbook --soak
 
-soak-containers: ## test the container image, the Compose file and the Helm chart
+run-soak-containers: ## test the container image, the Compose file and the Helm chart
 	@tools/install containers
 	@cargo build --locked --quiet --package tanist
+	@tools/chart
 	@tools/containers
 
-soak-rds: ## run the slow tests against the fake RDS service
+run-soak-rds: ## run the slow tests against the fake RDS service
 	@tools/install test-all
 	@cargo build --locked --quiet --package tanist --package fake-aws --features tanist/aws
 	@$(ON_DISK) tools/rds --soak
 
-soak-packages: dist ## test the packages and the installation guides
+run-soak-packages: dist ## test the packages and the installation guides
 	@tools/install test-all
+	@tests/tools/notices target/dist/tanist*
 	@$(ON_DISK) tools/oldest-glibc
 	@$(ON_DISK) tools/handbook --dist --jobs 1
 
@@ -126,7 +137,9 @@ install: ## build with light optimization and install in PREFIX/bin (PREFIX=/usr
 	cargo build --locked --profile quick --package tanist $(if $(filter 0,$(AWS)),,--features aws)
 	install -m 755 "$(TARGET_DIR)/quick/tanist" "$(BINDIR)/tanist"
 
-deb: release ## build a package for Debian and Ubuntu
+deb: ## build a package for Debian and Ubuntu
+	@tools/install deb
+	@$(MAKE) --no-print-directory release
 	@tools/deb $(BINARY) $(dir $(BINARY))
 
 dist: ## build a tarball, a .deb and an .rpm for glibc 2.28 or later, in target/dist
