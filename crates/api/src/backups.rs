@@ -106,7 +106,7 @@ pub struct RestoreSummary {
     pub timeline: u32,
     /// Size of the restored backup.
     pub database_bytes: u64,
-    /// The members that store the restored copy beside their data. The others are rewound.
+    /// The members that store the restored copy beside their data. The others are re-cloned.
     pub members: Vec<NodeId>,
     /// What is discarded or affected, in sentences.
     pub notices: Vec<String>,

@@ -55,8 +55,19 @@ pub struct Diagnostics {
     pub logins: Vec<LoginAttempt>,
     /// Lines of `pg_hba.conf` that Tanist did not write.
     pub foreign_hba: Vec<HbaFileRule>,
+    /// A rewind of this member that may have left wrong rows; null if the history shows none.
+    pub unchecked_rewind: Option<UncheckedRewind>,
     /// Checks that could not be run.
     pub unchecked: Vec<SkippedCheck>,
+}
+
+/// A rewind of a standby before all members ran Tanist 0.3.0.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UncheckedRewind {
+    /// Revision of its event in the history.
+    pub revision: u64,
+    /// Whether the member has been the primary since.
+    pub was_promoted: bool,
 }
 
 /// Quotes `text` as a single shell argument.

@@ -11,6 +11,7 @@ mod problems;
 mod rds;
 mod readiness;
 mod standby;
+mod unchecked_rewind;
 
 use std::collections::BTreeMap;
 
@@ -37,6 +38,7 @@ use readiness::outlook;
 
 pub use backups::{add_backups, broken_chain, damage_advice};
 pub use member_problems::of_proxy as proxy_problem;
+pub use unchecked_rewind::unchecked_rewind;
 
 /// A standby's reported replay lag of 0 is trusted only if it is at most this far behind the primary.
 const CURRENT_BYTES_MAX: u64 = 16 * 1024 * 1024;

@@ -56,6 +56,8 @@ pub enum Error {
     #[error("TAN0462: cannot store the base backup in {}: {why}. Mount the volume or correct the path, and \
          make the PostgreSQL user its owner", path.display())]
     BadVolume { path: PathBuf, why: String },
+    #[error("TAN0465: the data directory must be re-cloned instead of rewound: {0}")]
+    UnsafeRewind(&'static str),
     #[error("TAN0408: socket directory path {} is too long: a Unix socket path is limited to {max} bytes. \
          Set a shorter [postgres] socket_dir", path.display())]
     SocketPathTooLong { path: PathBuf, max: usize },
@@ -139,7 +141,7 @@ impl Error {
             Self::ProgramFailed { program: "pg_rewind", why } => {
                 !NOT_CONNECTED.iter().any(|w| why.contains(w))
             }
-            Self::BadAnswer(_) | Self::ReplayBehind { .. } => true,
+            Self::BadAnswer(_) | Self::UnsafeRewind(_) | Self::ReplayBehind { .. } => true,
             Self::Os(_)
             | Self::NoPrograms { .. }
             | Self::UnsupportedVersion(_)

@@ -7,7 +7,7 @@
 //! The layers, from the bottom:
 //!
 //! - Formats: [`page`], [`record`], [`segment`], [`control_file`] (where a scan begins) and [`history`].
-//! - `scan` finds the end over all timelines.
+//! - `scan` finds the end over all timelines. [`hint_bits`] tells whether a rewind is safe.
 //! - Repairs of `pg_wal`: [`timelines`], [`between`], [`partial`], [`spare`], [`half_streamed`] and
 //!   [`unfinished`]. Only the last two change existing WAL, and only while the server is stopped.
 //! - [`witness::WitnessStore`] holds the WAL of a member without a server. [`fetch`] reads from either kind
@@ -21,6 +21,7 @@ pub mod control_file;
 mod error;
 pub mod fetch;
 pub mod half_streamed;
+pub mod hint_bits;
 pub mod history;
 mod limits;
 pub mod page;

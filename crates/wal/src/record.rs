@@ -25,6 +25,20 @@ const CHECKPOINT_ONLINE: u8 = 0x10;
 const SWITCH: u8 = 0x40;
 /// Kind of the record that replaces an unfinished one (`XLOG_OVERWRITE_CONTRECORD`).
 const OVERWRITE_CONTRECORD: u8 = 0xD0;
+/// Resource manager of commits and aborts (`RM_XACT_ID`), and the kinds of its records (`XLOG_XACT_*`).
+const RM_XACT: u8 = 1;
+const XACT_KIND_MASK: u8 = 0x70;
+const COMMIT: u8 = 0x00;
+const COMMIT_PREPARED: u8 = 0x30;
+const ABORT_PREPARED: u8 = 0x40;
+/// Resource manager of hot standby (`RM_STANDBY_ID`), and its list of transactions (`XLOG_RUNNING_XACTS`).
+const RM_STANDBY: u8 = 8;
+const RUNNING_XACTS: u8 = 0x10;
+/// Tags of the main data, with a length of one and of four bytes (`XLR_BLOCK_ID_DATA_*`).
+const DATA_SHORT: u8 = 255;
+const DATA_LONG: u8 = 254;
+/// How many bytes after the header are kept.
+const KEPT_BODY: usize = 32;
 
 pub trait PageSource {
     type Error;
@@ -47,6 +61,9 @@ pub struct Record {
     pub manager: u8,
     /// The header field `xl_info`.
     pub info: u8,
+    /// The transaction that wrote the record, or 0.
+    pub xid: u32,
+    body: [u8; KEPT_BODY],
 }
 
 impl Record {
@@ -55,9 +72,33 @@ impl Record {
         self.is(CHECKPOINT_SHUTDOWN)
     }
 
-    #[must_use]
-    pub fn is_checkpoint(&self) -> bool {
-        self.is(CHECKPOINT_SHUTDOWN) || self.is(CHECKPOINT_ONLINE)
+    pub(crate) fn is_commit(&self) -> bool {
+        self.manager == RM_XACT && self.info & XACT_KIND_MASK == COMMIT
+    }
+
+    /// The `xid` of such a record is not that of the prepared transaction.
+    pub(crate) fn ends_prepared_transaction(&self) -> bool {
+        self.manager == RM_XACT && matches!(self.info & XACT_KIND_MASK, COMMIT_PREPARED | ABORT_PREPARED)
+    }
+
+    /// `CheckPoint.nextXid` without its epoch, if this is a checkpoint.
+    pub(crate) fn next_xid_of_checkpoint(&self) -> Option<u32> {
+        if self.is(CHECKPOINT_SHUTDOWN) || self.is(CHECKPOINT_ONLINE) { self.main_data_at(24) } else { None }
+    }
+
+    /// `xl_running_xacts.oldestRunningXid`, if this is a list of running transactions.
+    pub(crate) fn oldest_running_xid(&self) -> Option<u32> {
+        let is_list = self.manager == RM_STANDBY && self.info & KIND_MASK == RUNNING_XACTS;
+        if is_list { self.main_data_at(16) } else { None }
+    }
+
+    /// Reads a field of a record that has nothing but main data.
+    fn main_data_at(&self, offset: usize) -> Option<u32> {
+        match self.body[0] {
+            DATA_SHORT => Some(u32_at(&self.body, 2 + offset)),
+            DATA_LONG => Some(u32_at(&self.body, 5 + offset)),
+            _ => None,
+        }
     }
 
     fn is(&self, kind: u8) -> bool {
@@ -98,6 +139,7 @@ struct PartialRecord {
     total: usize,
     got: usize,
     header: [u8; RECORD_HEADER],
+    body: [u8; KEPT_BODY],
     crc: u32,
 }
 
@@ -233,6 +275,8 @@ impl<'a> RecordReader<'a> {
             timeline,
             manager: record.header[17],
             info: record.header[16],
+            xid: u32_at(&record.header, 4),
+            body: record.body,
         };
         let first_on_replacing_page = overwrites && self.next == self.form.page_start(start);
         if first_on_replacing_page && !whole.is(OVERWRITE_CONTRECORD) {
@@ -254,7 +298,7 @@ impl<'a> RecordReader<'a> {
 
 impl PartialRecord {
     fn new(total: usize) -> Self {
-        Self { total, got: 0, header: [0; RECORD_HEADER], crc: 0 }
+        Self { total, got: 0, header: [0; RECORD_HEADER], body: [0; KEPT_BODY], crc: 0 }
     }
 
     /// Consumes the leading bytes that belong to this record, and returns how many there were.
@@ -265,6 +309,10 @@ impl PartialRecord {
         let (head, body) = bytes.split_at(of_header);
         if let Some(slot) = self.header.get_mut(self.got..self.got + of_header) {
             slot.copy_from_slice(head);
+        }
+        if let Some(room) = self.body.get_mut(self.got.saturating_sub(RECORD_HEADER)..) {
+            let kept = room.len().min(body.len());
+            room[..kept].copy_from_slice(&body[..kept]);
         }
         self.crc = crc32c::crc32c_append(self.crc, body);
         self.got += n;

@@ -14,7 +14,7 @@ use cluster::election_state::{PendingPromotion, RebuildMethod};
 use cluster::operation::{OperationKind, Step};
 use cluster::report::{Progress, RecruitReply};
 use cluster::state::Phase;
-use cluster::{Action, ClusterState, Lsn, MemberId, Position, SyncRule, Term, Time};
+use cluster::{Action, ClusterState, Lineage, Lsn, MemberId, Position, SyncRule, Term, Time};
 use failover::{ActionError, ActionOutcome, ControllerEvent};
 use postgres::{Error, PromoteParams, Result};
 use store::Store;
@@ -399,6 +399,16 @@ impl ActionContext {
         checked
     }
 
+    /// The timeline history that the promoted primary reports.
+    fn lineage_of(&self, leader: &MemberId) -> Result<Lineage> {
+        let timeline = self.view.state().election().map(|election| election.tli);
+        let snapshot = self.shared.snapshot();
+        match snapshot.reports.get(&leader.node).and_then(|(report, _)| report.server.as_ref()) {
+            Some(server) if Some(server.lineage.timeline) == timeline => Ok(server.lineage.clone()),
+            _ => Err(cancelled_error("the primary has not reported its timeline")),
+        }
+    }
+
     async fn rebuild(&self, leader: &MemberId, how: RebuildMethod) -> Result<()> {
         let address = self.upstream_address(leader).await?;
         // Save any unarchived WAL that the primary lacks before `pg_wal` is replaced.
@@ -418,9 +428,7 @@ impl ActionContext {
         let work = async {
             match how {
                 RebuildMethod::Rewind if precedes_restore => {
-                    rebuilder
-                        .rewind_with_archive(self.clone_params(&address, &self.replica_methods()), progress)
-                        .await
+                    rebuilder.discard_unreplayed_wal(&self.lineage_of(leader)?).await
                 }
                 RebuildMethod::Rewind => {
                     let dialer = member_server::connect(
@@ -428,7 +436,9 @@ impl ActionContext {
                         leader.clone(),
                         address.clone(),
                     );
-                    rebuilder.rewind(&address, Some(Box::pin(dialer)), self.view.switch_lsn(), progress).await
+                    rebuilder
+                        .rewind(&address, Some(Box::pin(dialer)), &self.lineage_of(leader)?, progress)
+                        .await
                 }
                 RebuildMethod::Clone => {
                     rebuilder.copy_from(self.clone_params(&address, &self.replica_methods()), progress).await

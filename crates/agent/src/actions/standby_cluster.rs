@@ -64,8 +64,11 @@ impl ActionContext {
             return Err(Error::Canceled("the state of the source cluster has changed".into()));
         }
         let rewind = async {
-            let from = before.shared(&own.lineage, own.end);
-            let sysid = self.local.rebuilder.rewind(address, None, from, |p| self.report_progress(p)).await?;
+            let sysid = self
+                .local
+                .rebuilder
+                .rewind(address, None, &before.lineage, |p| self.report_progress(p))
+                .await?;
             // A proxy keeps a session alive across a failover, so the files could have come from two servers.
             if self.observe_source(access, address).await?.lineage != before.lineage {
                 return Err(Error::BadCopy(

@@ -40,14 +40,6 @@ impl ClusterView {
         self.state().is_led_by(&self.me)
     }
 
-    /// Where the primary's timeline branched from its parent. Local WAL beyond this point has diverged.
-    #[must_use]
-    pub fn switch_lsn(&self) -> cluster::Lsn {
-        let state = self.state();
-        let opened = state.election().and_then(|e| e.opened.as_ref()).map(|o| o.switch_lsn);
-        opened.unwrap_or(cluster::Lsn::ZERO)
-    }
-
     /// The position compared in elections. Its term is that of the timeline on which the last complete record
     /// starts. WAL from before a major upgrade has none, although its timeline may have the same number.
     #[must_use]

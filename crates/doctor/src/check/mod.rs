@@ -19,6 +19,7 @@ mod logins;
 mod margin;
 mod parameters;
 mod proxies;
+mod rewinds;
 mod sizing;
 mod slots;
 mod standbys;
@@ -85,7 +86,7 @@ const fn check(about: &'static str, needs: Prerequisite, run: fn(&ClusterFacts) 
     Check { about, needs, run }
 }
 
-pub const ALL: [Check; 37] = [
+pub const ALL: [Check; 38] = [
     check("cluster status", Prerequisite::Status, margin::known),
     check("failover candidates", Prerequisite::Status, margin::successor),
     check("spare voters", Prerequisite::Status, margin::voters),
@@ -97,6 +98,7 @@ pub const ALL: [Check; 37] = [
     check("crash safety settings", Prerequisite::Hosts, leading::crash_safety),
     check("default_transaction_read_only", Prerequisite::Hosts, leading::read_only),
     check("synchronous_commit of roles, databases and members", Prerequisite::Leader, commits::weakened),
+    check("rewinds by earlier releases", Prerequisite::Hosts, rewinds::unchecked),
     check("extension files", Prerequisite::Hosts, extensions::missing),
     check("collation versions", Prerequisite::Hosts, collations::changed),
     check("disk space for WAL", Prerequisite::Hosts, disk::room),

@@ -207,6 +207,9 @@ fn next_step(view: &View<'_>, record: &Member, server: &ServerReport, leader: &M
             RejoinStep::Wait(WaitReason::Opening(leader.node.clone()))
         }
         (true, _) if rewind_attempts_exhausted(view) => RejoinStep::Clone,
+        // A rewind would keep the hint bits of commits that a restore has discarded. A delayed standby may not have
+        // replayed them, and then only removes WAL.
+        (true, _) if view.state.is_superseded(server) && record.tags.delay_s == 0 => RejoinStep::Clone,
         (true, _) => RejoinStep::Rewind,
         (false, true) => RejoinStep::Repair,
         (false, false) => RejoinStep::Follow,

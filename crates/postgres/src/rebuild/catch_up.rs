@@ -131,7 +131,7 @@ impl Rebuilder {
 
     /// Fetches a WAL segment of `lineage` into the temporary file `FETCHED`, then validates and flushes it.
     /// Returns the segment's file name.
-    pub(super) async fn fetch_segment(
+    async fn fetch_segment(
         &self,
         replica: &ReplicaMethods,
         pgdata: &Path,
@@ -154,7 +154,7 @@ impl Rebuilder {
     }
 
     /// Keeps this server from archiving the segment again after a promotion.
-    pub(super) fn mark_archived(&self, pgdata: &Path, name: &str) -> Result<()> {
+    fn mark_archived(&self, pgdata: &Path, name: &str) -> Result<()> {
         durable::sync_dir(&pgdata.join("pg_wal"))?;
         let done = pgdata.join(format!("pg_wal/archive_status/{name}.done"));
         Ok(durable::replace(&done, b"", self.pg.site.run_as)?)
@@ -238,7 +238,7 @@ fn head(path: &Path, bytes: u64) -> Result<Vec<u8>> {
     Ok(head)
 }
 
-pub(super) fn install_segment(pgdata: &Path, name: &str) -> Result<()> {
+fn install_segment(pgdata: &Path, name: &str) -> Result<()> {
     let fetched = pgdata.join(FETCHED);
     fs::rename(&fetched, pgdata.join("pg_wal").join(name)).map_err(Error::file("rename", &fetched))
 }

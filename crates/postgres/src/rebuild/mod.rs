@@ -9,9 +9,9 @@ mod initdb;
 mod initial_sql;
 mod plan;
 mod rewind_relay;
-mod rewind_wal;
 mod space;
 mod tablespaces;
+mod unreplayed_wal;
 pub mod upgrade_check;
 mod volumes;
 
@@ -20,12 +20,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cluster::Lsn;
 use cluster::report::Progress;
+use cluster::{Lineage, Lsn};
 use os::durable;
 use wal::control_file::{ControlFile, DbState};
-use wal::{WalPosition, history, segment};
+use wal::{WalPosition, hint_bits, history, segment};
 
+use crate::blocking::off_loop;
 use crate::command::watchdog::{STALL_LIMIT, Watchdog};
 use crate::command::watched::progress;
 use crate::command::{command, watched};
@@ -72,7 +73,7 @@ impl Rebuilder {
         Self { pg, scanner, sources, lifecycle, follower, is_staged: AtomicBool::new(false) }
     }
 
-    /// Rewinds the data directory to the history of the primary at `address`, which must have run a
+    /// Rewinds the data directory to `source`, the history of the primary at `address`, which must have run a
     /// checkpoint since its promotion. Returns the system identifier. A failed rewind may require a re-clone.
     ///
     /// `pg_rewind` cannot run crash recovery while `standby.signal` exists, so the server is first started
@@ -82,32 +83,19 @@ impl Rebuilder {
         &self,
         address: &str,
         dialer: Option<PrimaryDialer>,
-        keep_from: Lsn,
+        source: &Lineage,
         report_progress: impl Fn(Progress),
     ) -> Result<u64> {
         report_progress(progress("rewind", None, "shutting down PostgreSQL cleanly"));
         let own = self.shut_down_cleanly().await?;
-        self.rewind_stopped(own, address, dialer, keep_from, report_progress).await
-    }
-
-    /// Continues a rewind after the clean shutdown. `own` is the end of the local WAL.
-    async fn rewind_stopped(
-        &self,
-        own: Option<WalPosition>,
-        address: &str,
-        dialer: Option<PrimaryDialer>,
-        keep_from: Lsn,
-        report_progress: impl Fn(Progress),
-    ) -> Result<u64> {
-        if let Err(why) = self.save_diverged_wal(keep_from, own.as_ref().map(|own| own.end)) {
+        let fork = divergence(&own, source)?;
+        if let Err(why) = self.save_diverged_wal(fork, own.end) {
             // The copy is only for auditing, so a failure must not keep the member from rejoining.
             tracing::warn!(%why, "could not save all diverged WAL");
         }
         let program = self.pg.site.programs.rewind()?;
-        let held = match own {
-            Some(own) => Some(self.hold_wal(own, keep_from).await?),
-            None => None,
-        };
+        self.check_hint_bits(own.clone(), source.clone(), fork).await?;
+        let held = self.hold_wal(own, fork).await?;
         report_progress(progress("rewind", None, "running pg_rewind"));
         let pgdata = self.pg.site.dir.pgdata();
         let (direct, relay) = (self.sources.rewind_source(address)?, self.start_relay(address, dialer).await);
@@ -121,12 +109,20 @@ impl Rebuilder {
         let command = command(&program, &args, self.pg.site.run_as, self.pg.site.dir.dir());
         let consume_line = |line: &str| watched::progress_in("rewind", line).map(&report_progress).is_some();
         watched::run("pg_rewind", command, &Watchdog::new(STALL_LIMIT), consume_line).await?;
-        if let Some(held) = held
-            && let Err(why) = self.restore_wal(held).await
-        {
+        if let Err(why) = self.restore_wal(held).await {
             tracing::warn!(%why, "could not restore the WAL that pg_rewind removed");
         }
         self.after_rebuild(&pgdata)
+    }
+
+    async fn check_hint_bits(&self, own: WalPosition, source: Lineage, fork: Lsn) -> Result<()> {
+        let pgdata = self.pg.site.dir.pgdata();
+        if off_loop(move || Ok(hint_bits::may_survive_rewind(&pgdata, &own, &source, fork)?)).await? {
+            return Err(Error::UnsafeRewind(
+                "the discarded WAL may end a transaction that began before the last common checkpoint",
+            ));
+        }
+        Ok(())
     }
 
     async fn start_relay(&self, address: &str, dialer: Option<PrimaryDialer>) -> Option<RewindRelay> {
@@ -134,9 +130,9 @@ impl Rebuilder {
         relay.inspect_err(|why| tracing::warn!(%why, "pg_rewind will copy unused WAL segments too")).ok()
     }
 
-    /// Starts and cleanly stops the server, and returns the end of WAL if known. Retries if a stalled
+    /// Starts and cleanly stops the server, and returns the end of WAL. Retries if a stalled
     /// shutdown ends in a kill, because that costs less than a re-clone.
-    async fn shut_down_cleanly(&self) -> Result<Option<WalPosition>> {
+    async fn shut_down_cleanly(&self) -> Result<WalPosition> {
         for _ in 0..SHUTDOWNS_MAX {
             self.lifecycle.start_without_upstream().await?;
             self.lifecycle.stop().await?;
@@ -145,7 +141,7 @@ impl Rebuilder {
                 break;
             }
         }
-        Ok(self.scanner.wal_end().await.ok())
+        self.scanner.wal_end().await
     }
 
     async fn hold_wal(&self, own: WalPosition, switch: Lsn) -> Result<HeldWal> {
@@ -217,7 +213,7 @@ impl Rebuilder {
 
     /// Saves the diverged WAL that the rewind discards, for auditing. Segments after `end` are only
     /// preallocated.
-    fn save_diverged_wal(&self, from: Lsn, end: Option<Lsn>) -> Result<()> {
+    fn save_diverged_wal(&self, from: Lsn, end: Lsn) -> Result<()> {
         let pgdata = self.pg.site.dir.pgdata();
         let control = ControlFile::read(&pgdata)?;
         let pg_wal = pgdata.join("pg_wal");
@@ -226,7 +222,7 @@ impl Rebuilder {
         let lost = self.pg.site.dir.dir().join("lost").join(format!("timeline-{}", control.timeline));
         let newest = all.iter().filter(|s| s.timeline == control.timeline && (s.number + 1) * size > from.0);
         let mut room = KEPT_BYTES_MAX / size;
-        for s in newest.filter(|s| end.is_none_or(|end| s.number * size <= end.0)) {
+        for s in newest.filter(|s| s.number * size <= end.0) {
             if room == 0 {
                 tracing::warn!("diverged WAL exceeds the size limit and is saved only in part");
                 break;
@@ -269,6 +265,16 @@ impl Rebuilder {
         let (volumes, pgdata) = (self.settled_volumes().await?, self.pg.site.dir.pgdata());
         if is_vacant(&pgdata) { Ok(volumes) } else { Err(Error::DirectoryExists(pgdata)) }
     }
+}
+
+/// The first position at which the local history differs from `source`.
+fn divergence(own: &WalPosition, source: &Lineage) -> Result<Lsn> {
+    let timelines = own.lineage.ancestors.iter().map(|branch| branch.timeline).chain([own.lineage.timeline]);
+    let Some(common) = timelines.take_while(|timeline| source.contains(*timeline)).last() else {
+        return Err(Error::UnsafeRewind("it has no timeline in common with the primary"));
+    };
+    let own_end = own.lineage.end_of(common).unwrap_or(own.end);
+    Ok(source.end_of(common).map_or(own_end, |end| end.min(own_end)))
 }
 
 /// Removes the saved WAL of all but the newest `KEPT_TIMELINES_MAX` timelines.

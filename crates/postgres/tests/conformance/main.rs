@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used)] // A panic fails the test.
 
 mod harness;
+mod hint_bits;
 #[path = "../real/mod.rs"]
 mod real;
 

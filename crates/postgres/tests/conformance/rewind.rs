@@ -24,7 +24,7 @@ fn diverged(harness: &Harness) -> (TestServer, TestServer) {
     (old, successor)
 }
 
-fn rewind(old: &TestServer, successor: &TestServer) -> (bool, String) {
+pub fn rewind(old: &TestServer, successor: &TestServer) -> (bool, String) {
     let mut command = Command::new(old.bin.join("pg_rewind"));
     command.arg("-D").arg(&old.pgdata).arg("--source-server");
     let (ok, out, err) = run(command.arg(successor.conninfo() + " dbname=postgres"));

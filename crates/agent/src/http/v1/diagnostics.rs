@@ -68,6 +68,7 @@ async fn examine(api: ApiState) -> Option<Diagnostics> {
         plain_tokens: !api.config.api.require_tls && !listens_on_loopback(&api.config),
         file_problem: api.credentials.problem().or_else(|| server_tls::problem(&api.config)),
         client_ca_digest: client_ca::digest(&api.config),
+        unchecked_rewind: assess::unchecked_rewind(&api.shared.state(), &api.config.name),
         ..Diagnostics::default()
     };
     let config = || HostConfig::clone(&api.config);
