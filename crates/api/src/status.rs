@@ -1,5 +1,7 @@
 //! The document of `/v1/status`: the primary, the members, and what is wrong. The crate `assess` computes it.
 
+mod settled;
+
 use std::collections::BTreeMap;
 
 use cluster::rds::Policy;
@@ -192,13 +194,18 @@ impl Status {
         if !self.writable {
             return Some(format!("the cluster is not writable (term {}, {})", self.term, self.phase));
         }
-        let up = |m: &MemberStatus| matches!(m.state.as_str(), "running" | "streaming");
-        let m = self.members.iter().find(|m| m.standing != "voter" || !up(m))?;
-        Some(format!("{} is {} ({})", m.name, m.state, m.standing))
+        self.members.iter().find_map(MemberStatus::why_unhealthy)
     }
 }
 
 impl MemberStatus {
+    fn why_unhealthy(&self) -> Option<String> {
+        if self.standing == "voter" && matches!(self.state.as_str(), "running" | "streaming") {
+            return None;
+        }
+        Some(format!("{} is {} ({})", self.name, self.state, self.standing))
+    }
+
     /// Whether the member counts toward the quorum: it has joined, and is not in a second site.
     #[must_use]
     pub fn votes(&self) -> bool {

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use api::requests::{SwitchoverBody, TagsBody};
-use api::status::MemberStatus;
 use api::{Status, endpoints};
 use cluster::Durability;
 use drill::load::{WriteLoad, WriterOptions, prepare};
@@ -160,8 +159,7 @@ impl Harness {
         if self.cascaded.is_none() {
             return self.stage.wait_whole(HEAL_LIMIT).await;
         }
-        let well = |m: &MemberStatus| m.standing == "voter" && ["running", "streaming"].contains(&&*m.state);
-        self.wait_until("a member is not streaming", |s| s.writable && s.members.iter().all(well)).await
+        self.wait_until("the cluster has not settled", |s| s.why_unsettled().is_none()).await
     }
 
     async fn wait_until(

@@ -22,6 +22,7 @@ pub const EXAMPLES: &[(&str, &str)] = &[
     ("Show the end of both logs", "tanist logs"),
     ("Follow PostgreSQL's log", "tanist logs postgres --follow"),
     ("Check that this member is the primary or a current standby", "tanist health"),
+    ("Wait until the cluster has settled", "tanist health cluster --wait 2m"),
     ("Check a standalone proxy", "tanist health --proxy 127.0.0.1:6432"),
     ("Open a session on the primary", "tanist psql"),
     ("Make db2 the primary", "tanist switchover --to db2"),
