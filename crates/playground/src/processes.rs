@@ -1,5 +1,6 @@
 //! Starts a member's processes, and finds them in `/proc`.
 
+use std::path::Path;
 use std::process::Command;
 use std::{fs, io, thread};
 
@@ -37,6 +38,17 @@ pub(crate) fn child_of(parent: i32, word: &str) -> Option<i32> {
 #[must_use]
 pub fn running(verb: &str, config: &str) -> Option<i32> {
     all_pids().find(|pid| has(*pid, &[verb, config]) && guard::tree::shares_path(*pid, config.as_ref()))
+}
+
+/// The process that `file` names, if it is alive and its command line contains `text`.
+pub(crate) fn from_pid_file(file: &Path, text: &str) -> Option<i32> {
+    let pid = fs::read_to_string(file).ok()?.lines().next()?.trim().parse().ok()?;
+    let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    if String::from_utf8_lossy(&line).contains(text) && guard::tree::state_of(pid)? != 'Z' {
+        Some(pid)
+    } else {
+        None
+    }
 }
 
 /// Sends a signal; `false` if that failed.

@@ -21,7 +21,7 @@ use crate::layout::{
     ClusterOptions, NODES, Plan, PlannedNode, PlannedProxy, find_postgres, own_prefix, ports,
 };
 use crate::netns::Network;
-use crate::processes::{Pids, child_of, running, send, spawn};
+use crate::processes::{Pids, child_of, from_pid_file, running, send, spawn};
 use crate::provision::{accessible_dir, program, write};
 use crate::volume::WalVolume;
 
@@ -231,7 +231,7 @@ impl LocalCluster {
         node: &PlannedNode,
         environment: &[(String, String)],
     ) -> Result<(), PlaygroundError> {
-        if self.pids(node).guard.is_some() {
+        if self.guard_pid(node).is_some() {
             return Ok(());
         }
         let dir = self.plan.node_dir(node);
@@ -267,13 +267,13 @@ impl LocalCluster {
     }
 
     fn stop_with(&self, node: &PlannedNode, signal: Signal, limit: Duration) {
-        let Some(guard) = self.pids(node).guard else {
+        let Some(guard) = self.guard_pid(node) else {
             // Kill any processes that a dead guard left behind.
             return self.kill(node);
         };
         send(guard, signal);
         let began = Instant::now();
-        while self.pids(node).guard.is_some() && began.elapsed() < limit {
+        while self.guard_pid(node).is_some() && began.elapsed() < limit {
             std::thread::sleep(Duration::from_millis(20));
         }
         self.kill(node);
@@ -281,7 +281,7 @@ impl LocalCluster {
 
     /// Kills only the postmaster with SIGKILL, and returns whether one was running.
     pub fn kill_postmaster(&self, node: &PlannedNode) -> bool {
-        self.pids(node).postmaster.is_some_and(|pid| send(pid, Signal::SIGKILL))
+        self.postmaster_pid(node).is_some_and(|pid| send(pid, Signal::SIGKILL))
     }
 
     /// Kills every process of a node with SIGKILL, and waits for the guard to exit, so that `start` can follow at once.
@@ -293,7 +293,7 @@ impl LocalCluster {
         }
         // A child of the guard that has not called exec yet has the same command line, and is found here too.
         let began = Instant::now();
-        while let Some(guard) = self.pids(node).guard.filter(|_| began.elapsed() < KILL_LIMIT) {
+        while let Some(guard) = self.guard_pid(node).filter(|_| began.elapsed() < KILL_LIMIT) {
             send(guard, Signal::SIGKILL);
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -336,7 +336,7 @@ impl LocalCluster {
         self.client().current_status().await.ok()
     }
 
-    /// Waits until the primary accepts writes and all members are healthy voters.
+    /// Waits until the cluster has settled, and all members are healthy voters.
     pub async fn wait_whole(&self, limit: Duration) -> Result<Status, PlaygroundError> {
         let began = Instant::now();
         loop {
@@ -355,7 +355,9 @@ impl LocalCluster {
 
     /// Why the cluster is not healthy; empty if it is.
     fn missing(&self, status: &Status) -> String {
-        if let Some(why) = status.why_unhealthy().or_else(|| self.missing_server()) {
+        if let Some(why) =
+            status.why_unhealthy().or_else(|| status.why_unsettled()).or_else(|| self.missing_server())
+        {
             return why;
         }
         let standbys = self.plan.wal_nodes().count() - 1;
@@ -371,28 +373,27 @@ impl LocalCluster {
     /// failure is detected.
     #[must_use]
     pub fn missing_server(&self) -> Option<String> {
-        let node = self.plan.data_nodes().find(|n| self.pids(n).postmaster.is_none())?;
+        let node = self.plan.data_nodes().find(|n| self.postmaster_pid(n).is_none())?;
         Some(format!("PostgreSQL is not running on {} yet", node.name))
     }
 
     /// The processes of a node that run now.
     #[must_use]
     pub fn pids(&self, node: &PlannedNode) -> Pids {
-        let dir = self.plan.node_dir(node);
-        let number =
-            |path: PathBuf| fs::read_to_string(path).ok()?.lines().next()?.trim().parse::<i32>().ok();
-        let runs = |pid: &i32, word: &str| {
-            let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            String::from_utf8_lossy(&line).contains(word)
-                && guard::tree::state_of(*pid).is_some_and(|s| s != 'Z')
-        };
-        let config = dir.join("tanist.toml").display().to_string();
-        let guard = number(dir.join("guard.pid")).filter(|p| runs(p, &config));
-        // The process that started the guard may have died before writing `guard.pid`.
-        let guard = guard.or_else(|| running("run", &config));
+        let guard = self.guard_pid(node);
         let agent = guard.and_then(|g| child_of(g, "agent"));
-        let pgdata = dir.join("pgdata").display().to_string();
-        let postmaster = number(dir.join("pgdata/postmaster.pid")).filter(|p| runs(p, &pgdata));
-        Pids { guard, agent, postmaster }
+        Pids { guard, agent, postmaster: self.postmaster_pid(node) }
+    }
+
+    fn guard_pid(&self, node: &PlannedNode) -> Option<i32> {
+        let dir = self.plan.node_dir(node);
+        let config = dir.join("tanist.toml").display().to_string();
+        // The process that started the guard may have died before writing `guard.pid`.
+        from_pid_file(&dir.join("guard.pid"), &config).or_else(|| running("run", &config))
+    }
+
+    fn postmaster_pid(&self, node: &PlannedNode) -> Option<i32> {
+        let pgdata = self.plan.node_dir(node).join("pgdata");
+        from_pid_file(&pgdata.join("postmaster.pid"), &pgdata.display().to_string())
     }
 }
