@@ -17,7 +17,8 @@ RUN if [ -n "$EXTRA_PACKAGES" ]; then \
       apt-get update && apt-get install --yes --no-install-recommends $EXTRA_PACKAGES && rm -rf /var/lib/apt/lists/*; \
     fi
 COPY tanist tanist-entrypoint /usr/bin/
-COPY copyright /usr/share/doc/tanist/
+# The pattern always matches copyright.txt, so a script that copies only the binary still works.
+COPY copyright* /usr/share/doc/tanist/
 # New volumes inherit these owners. Group 0 is the group of a user ID that the image does not know.
 RUN tanist --version && psql --version \
     && install -d -o 999 -g 0 -m 770 /var/lib/tanist /backups /secrets/member /secrets/proxy
