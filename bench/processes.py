@@ -158,13 +158,8 @@ def private(pid):
 
 def free_ports(count):
     """Ports below those that the kernel gives to outgoing connections."""
-    found, port = [], 20_000 + os.getpid() * 97 % 10_000
-    while len(found) < count:
-        port += 1
-        with socket.socket() as probe:
-            if probe.connect_ex(("127.0.0.1", port)) != 0:
-                found.append(port)
-    return found
+    first = int(subprocess.check_output([os.path.dirname(os.path.abspath(__file__)) + "/../tools/reserve-ports", str(count)]))
+    return [*range(first, first + count)]
 
 
 def listens(port, host="127.0.0.1"):

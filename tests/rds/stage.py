@@ -1,7 +1,6 @@
 """A folder, the processes of one story, and an account that is not Amazon's."""
 
 import contextlib
-import itertools
 import json
 import os
 import shutil
@@ -18,8 +17,6 @@ import psycopg2
 CHECKOUT = Path(__file__).resolve().parents[2]
 HOME, FAR = "us-east-1", "us-west-2"
 PATIENCE = 120
-# Below those that the kernel gives to connections, so that one which is free stays so.
-PORTS = itertools.count(12000 + os.getpid() % 40 * 400)
 
 # No profile, role or proxy of whoever runs this is seen, here or in a child.
 for name in [name for name in os.environ if name.upper().startswith(("AWS_", "TANIST_API", "HTTP_PROXY", "ALL_PROXY"))]:
@@ -42,11 +39,8 @@ def wait_until(what, holds):
     return found
 
 
-def free_port():
-    for port in PORTS:
-        with socket.socket() as s, contextlib.suppress(OSError):
-            s.bind(("127.0.0.1", port))
-            return port
+def free_port(count=1):
+    return int(subprocess.check_output([CHECKOUT / "tools/reserve-ports", str(count)]))
 
 
 def listens(port):

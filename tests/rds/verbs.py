@@ -2,7 +2,7 @@
 
 import datetime
 
-from stage import FAR, Fake, wait_until
+from stage import FAR, Fake, free_port, wait_until
 
 
 def names(document):
@@ -135,7 +135,7 @@ def bad_input_is_told_in_amazons_words_and_changes_nothing(stage):
 def a_self_run_cluster_is_published_to_cloudwatch(stage):
     fake = Fake(stage)
     stage.callback(stage.tanist, "playground down --wipe")
-    stage.tanist("playground up --base-port 0")
+    stage.tanist(f"playground up --base-port {free_port(30)}")
     stage.tanist("cloudwatch --dry-run", "USD a month")
     assert not fake.calls("PutMetricData")
     sent = stage.tanist("cloudwatch --once --json")["metrics"]

@@ -13,7 +13,7 @@ mod shared_memory;
 mod wait;
 
 pub use environment::{data_dir, pg_bin, pg_bin_from, skip, temp_dir, temp_dir_on_disk};
-pub use ports::{ETCD_PORTS, free_port, free_port_in};
+pub use ports::{free_port, reserve_ports};
 pub use server::{Server, initdb, pg_command, pg_major, run, run_ok};
 pub use shared_memory::{SegmentTracker, remove_stamp_records};
 pub use wait::{WAIT_TIMEOUT, wait_until, wait_until_within};

@@ -1,48 +1,30 @@
-//! Allocates loopback TCP ports.
-//!
-//! Playgrounds and the RDS tests use higher ports. All lie below the ephemeral range, where an outgoing
-//! connection could take the port of a server that is down.
+//! Reserves loopback ports with `tools/reserve-ports`, which the tests in other languages use too.
 
-use std::collections::VecDeque;
-use std::net::TcpListener;
 use std::ops::Range;
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::process::Command;
 
 use os::sync::Mutex;
 
-pub const ETCD_PORTS: Range<u16> = 11_400..12_000;
-const SERVER_PORTS: Range<u16> = 10_000..11_400;
-/// How many of its latest ports a process keeps reserved. Each takes a file descriptor.
-const RESERVED_MAX: usize = 200;
+/// Single ports are reserved this many at a time.
+const BATCH: u16 = 10;
 
-/// A free port for a PostgreSQL server or a proxy.
+/// Reserves one port.
 pub fn free_port() -> u16 {
-    free_port_in(SERVER_PORTS)
+    static UNUSED: Mutex<Range<u16>> = Mutex::new(0..0);
+    let mut unused = UNUSED.lock();
+    if unused.is_empty() {
+        let first = reserve_ports(BATCH);
+        *unused = first..first + BATCH;
+    }
+    unused.next().expect("the range was refilled")
 }
 
-/// A free port in `ports`. Each process starts at its own offset, and returns a port again only after it has
-/// tried the whole range.
-pub fn free_port_in(ports: Range<u16>) -> u16 {
-    static NEXT: AtomicUsize = AtomicUsize::new(0);
-    let offset = std::process::id() as usize * 97;
-    let next = |_| ports.start + ((offset + NEXT.fetch_add(1, Ordering::Relaxed)) % ports.len()) as u16;
-    let free =
-        ports.clone().map(next).find(|&port| reserve(port) && TcpListener::bind(("127.0.0.1", port)).is_ok());
-    free.unwrap_or_else(|| panic!("no port in {ports:?} is free"))
-}
-
-/// Keeps other test processes from choosing `port` while its server is starting or down. Returns false if the
-/// port is already reserved. The reservation is an abstract socket, so it ends with the process at the latest.
-fn reserve(port: u16) -> bool {
-    static RESERVED: Mutex<VecDeque<UnixDatagram>> = Mutex::new(VecDeque::new());
-    let name = SocketAddr::from_abstract_name(format!("tanist-test-port-{port}"));
-    let Ok(socket) = name.and_then(|name| UnixDatagram::bind_addr(&name)) else { return false };
-    let mut reserved = RESERVED.lock();
-    reserved.push_front(socket);
-    reserved.truncate(RESERVED_MAX);
-    true
+/// Reserves `count` consecutive ports, and returns the first.
+pub fn reserve_ports(count: u16) -> u16 {
+    let tool = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tools/reserve-ports");
+    let output = Command::new(tool).arg(count.to_string()).output().expect("the tool is executable");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).trim().parse().expect("the tool prints a port")
 }
 
 #[cfg(test)]
@@ -51,6 +33,9 @@ mod tests {
 
     #[test]
     fn a_chosen_port_is_reserved_before_its_server_listens() {
-        assert!(!reserve(free_port()));
+        let threads = [(); 8].map(|()| std::thread::spawn(|| reserve_ports(5)));
+        let mut firsts = threads.map(|thread| thread.join().unwrap());
+        firsts.sort_unstable();
+        assert!(firsts.windows(2).all(|pair| pair[0] + 5 <= pair[1]), "{firsts:?}");
     }
 }

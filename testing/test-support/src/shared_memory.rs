@@ -28,6 +28,10 @@ impl SegmentTracker {
     pub fn start(dir: PathBuf) -> SegmentTracker {
         let (stop, stopped) = mpsc::channel();
         let thread = std::thread::spawn(move || {
+            // The scans are costly, and a private `/dev/shm` from `tools/test-env` disappears with the run.
+            if std::env::var_os("TANIST_TEST_PRIVATE_SHM").is_some() {
+                return BTreeSet::new();
+            }
             let (mut owned, mut previous, mut had_changed) = (BTreeSet::new(), BTreeMap::new(), false);
             while stopped.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let current = segments_by_inode();

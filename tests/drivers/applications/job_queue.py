@@ -87,8 +87,9 @@ def main(binary, count):
     with tempfile.TemporaryDirectory(prefix="tanist-jobs.", dir="/var/tmp") as home:
         os.chmod(home, 0o755)
         where = ["--dir", f"{home}/playground"]
+        port = subprocess.check_output(["tools/reserve-ports", "30"], text=True).strip()
         try:
-            playground = json.loads(subprocess.check_output([binary, "playground", "up", *where, "--base-port", "0", "--json"]))
+            playground = json.loads(subprocess.check_output([binary, "playground", "up", *where, "--base-port", port, "--json"]))
             asyncio.run(check(binary, playground, int(count)))
         finally:
             subprocess.run([binary, "playground", "down", "--wipe", *where], capture_output=True, check=False)

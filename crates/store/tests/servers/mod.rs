@@ -12,7 +12,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
-use test_support::{ETCD_PORTS, free_port_in, skip, wait_until};
+use test_support::{free_port, skip, wait_until};
 
 /// Certificates for clients and for etcd itself, PEM files.
 pub struct EtcdTlsFiles<'a> {
@@ -56,7 +56,7 @@ impl EtcdCluster {
     /// Starts `count` members with short election timeouts, and waits until all of them listen.
     pub fn start(count: usize, tls: Option<&EtcdTlsFiles>) -> EtcdCluster {
         let root = tempfile::tempdir_in("/var/tmp").unwrap();
-        let ports: Vec<u16> = (0..2 * count).map(|_| free_port_in(ETCD_PORTS)).collect();
+        let ports: Vec<u16> = (0..2 * count).map(|_| free_port()).collect();
         let port = |i: usize| ports[i];
         let scheme = if tls.is_some() { "https" } else { "http" };
         let peer = |i: usize| format!("http://127.0.0.1:{}", port(2 * i));
