@@ -139,17 +139,13 @@ fn check_idle_connections_are_evicted(node: &PlannedNode) {
     assert_eq!(idle[0].read(&mut [0]).unwrap(), 0);
 }
 
-#[test]
-fn api_requires_a_token_for_changes_and_hides_secrets() {
-    run_test(async {
-        let cluster = TestCluster::begin("access", 3).await;
-        let (leader, term) = (cluster.leader().await, cluster.term().await);
-        every_route_checks_token_and_size(&leader, &cluster.stage.client().token.unwrap());
-        secrets_are_not_shown(&cluster, &leader).await;
-        check_openapi_document(&leader).await;
-        check_idle_connections_are_evicted(&leader);
-        assert_eq!(cluster.term().await, term);
-    });
+pub async fn api_requires_a_token_for_changes_and_hides_secrets(cluster: &TestCluster) {
+    let (leader, term) = (cluster.leader().await, cluster.term().await);
+    every_route_checks_token_and_size(&leader, &cluster.stage.client().token.unwrap());
+    secrets_are_not_shown(cluster, &leader).await;
+    check_openapi_document(&leader).await;
+    check_idle_connections_are_evicted(&leader);
+    assert_eq!(cluster.term().await, term);
 }
 
 /// Writes a member's `ca.crt`, `node.crt` and `node.key` from the operator's CA, and returns their directory.

@@ -12,6 +12,7 @@ fn killed_or_frozen_agent_causes_no_restart_or_election() {
         let cluster = TestCluster::begin("agent", 3).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         let postmaster = cluster.stage.pids(&leader).postmaster;
+        cluster.full_load().await;
         for break_it in [fault::kill_agent, fault::freeze_agent] {
             let agent = cluster.stage.pids(&leader).agent;
             assert!(break_it(&cluster.stage, &leader));

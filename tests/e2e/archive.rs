@@ -62,6 +62,7 @@ fn every_segment_reaches_the_archive_after_a_switchover_and_after_a_failover() {
         assert!(!cluster.stage.plan.data_nodes().any(|node| gaps(node).exists()), "a switchover left a gap");
         // Simulate a crash while the primary was copying the first backlog segment.
         fs::write(archive.join(&backlog[0]), "truncated").unwrap();
+        cluster.full_load().await;
         fault::kill_node(&cluster.stage, &second);
         cluster.next_term(term).await;
         let third = cluster.leader().await;
@@ -77,40 +78,35 @@ fn every_segment_reaches_the_archive_after_a_switchover_and_after_a_failover() {
     });
 }
 
-#[test]
-fn dry_runs_list_nonempty_unlogged_tables_and_adopt_command_refuses_them() {
-    run_test(async {
-        let cluster = TestCluster::begin("unlogged", 3).await;
-        let (primary, standby) = (cluster.leader().await, cluster.standby().await);
-        let dir = cluster.stage.plan.node_dir(&primary);
-        let adopt = |flags: &[&str]| {
-            let mut command = Command::new(&cluster.stage.plan.binary);
-            command.args(["adopt", "--dry-run", "--name", "db1", "--address", "127.0.0.1"]).args(flags);
-            command.arg("--pgdata").arg(dir.join("pgdata")).arg("--data-dir").arg(dir.join("adopted"));
-            let out = command.output().unwrap();
-            (out.status.success(), String::from_utf8([out.stdout, out.stderr].concat()).unwrap())
-        };
-        let emptied = "CREATE UNLOGGED TABLE emptied AS SELECT 1; DELETE FROM emptied";
-        local_sql(&cluster, &primary, emptied);
-        let (accepted, said) = adopt(&[]);
-        assert!(accepted && !said.contains("unlogged tables"), "{said}");
+pub async fn dry_runs_list_nonempty_unlogged_tables_and_adopt_command_refuses_them(cluster: &TestCluster) {
+    let (primary, standby) = (cluster.leader().await, cluster.standby().await);
+    let dir = cluster.stage.plan.node_dir(&primary);
+    let adopt = |flags: &[&str]| {
+        let mut command = Command::new(&cluster.stage.plan.binary);
+        command.args(["adopt", "--dry-run", "--name", "db1", "--address", "127.0.0.1"]).args(flags);
+        command.arg("--pgdata").arg(dir.join("pgdata")).arg("--data-dir").arg(dir.join("adopted"));
+        let out = command.output().unwrap();
+        (out.status.success(), String::from_utf8([out.stdout, out.stderr].concat()).unwrap())
+    };
+    let emptied = "CREATE UNLOGGED TABLE emptied AS SELECT 1; DELETE FROM emptied";
+    local_sql(cluster, &primary, emptied);
+    let (accepted, said) = adopt(&[]);
+    assert!(accepted && !said.contains("unlogged tables"), "{said}");
 
-        // A new database inherits the table from its template.
-        let mut psql = Command::new(cluster.stage.plan.pg_bin.join("psql"));
-        psql.args(["-Xq", "-U", "postgres", "-d", "template1", "-p", &primary.postgres.to_string(), "-h"]);
-        psql.arg(dir.join("run")).args(["-c", "CREATE UNLOGGED TABLE \"Carts\" AS SELECT 1"]);
-        assert!(psql.args(["-c", "CREATE DATABASE \"a=b\""]).status().unwrap().success());
-        let tables = "the unlogged tables template1.public.\"Carts\", a=b.public.\"Carts\"";
-        let (accepted, said) = adopt(&[]);
-        assert!(!accepted && said.contains("TAN0785") && said.contains(tables), "{said}");
-        let (accepted, said) = adopt(&["--discard-unlogged"]);
-        assert!(accepted && said.contains(tables), "{said}");
-        for verb in ["switchover", "restart"] {
-            let names_them = || tanist(&cluster, &[verb, "--dry-run"]).contains(tables);
-            wait_until(names_them, "a dry run that names the tables").await;
-        }
-        let said = tanist(&cluster, &["restart", standby.name.as_str(), "--dry-run"]);
-        assert!(!said.contains("unlogged"), "{said}");
-        cluster.end().await;
-    });
+    // A new database inherits the table from its template.
+    let mut psql = Command::new(cluster.stage.plan.pg_bin.join("psql"));
+    psql.args(["-Xq", "-U", "postgres", "-d", "template1", "-p", &primary.postgres.to_string(), "-h"]);
+    psql.arg(dir.join("run")).args(["-c", "CREATE UNLOGGED TABLE \"Carts\" AS SELECT 1"]);
+    assert!(psql.args(["-c", "CREATE DATABASE \"a=b\""]).status().unwrap().success());
+    let tables = "the unlogged tables template1.public.\"Carts\", a=b.public.\"Carts\"";
+    let (accepted, said) = adopt(&[]);
+    assert!(!accepted && said.contains("TAN0785") && said.contains(tables), "{said}");
+    let (accepted, said) = adopt(&["--discard-unlogged"]);
+    assert!(accepted && said.contains(tables), "{said}");
+    for verb in ["switchover", "restart"] {
+        let names_them = || tanist(cluster, &[verb, "--dry-run"]).contains(tables);
+        wait_until(names_them, "a dry run that names the tables").await;
+    }
+    let said = tanist(cluster, &["restart", standby.name.as_str(), "--dry-run"]);
+    assert!(!said.contains("unlogged"), "{said}");
 }

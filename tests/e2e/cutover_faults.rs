@@ -16,13 +16,30 @@ use holds::Point;
 use round::{CONTENTS, Round, Victim};
 
 #[test]
+fn major_upgrade_with_default_timing_completes_although_its_primary_is_killed() {
+    run_test(async {
+        let wrappers = holds::write_wrappers("upgrade-kill-bin");
+        let mut cluster = begin("upgrade-kill", wrappers.join("tanist")).await;
+        let round =
+            Round { kind: OperationKind::MajorUpgrade, point: Point::Install, victim: Victim::Source };
+        assert_eq!(Box::pin(round.run(&mut cluster, &wrappers)).await, Outcome::Completed);
+    });
+}
+
+#[test]
+fn restore_in_place_completes_although_its_primary_is_killed() {
+    let round = Round { kind: OperationKind::RestoreInPlace, point: Point::Install, victim: Victim::Source };
+    run_test(restore_in_rounds("restore-kill", vec![round]));
+}
+
+#[test]
 fn soak_major_upgrade_is_atomic_whichever_member_dies() {
     run_test(async {
         let (wrappers, mut reusable) = (holds::write_wrappers("upgrade-wrappers"), None);
         for round in selected_rounds(OperationKind::MajorUpgrade) {
             let mut cluster = match reusable.take() {
                 Some(cluster) => cluster,
-                None => begin("upgrade-faults", wrappers.join("tanist")).await,
+                None => begin_patient("upgrade-faults", wrappers.join("tanist")).await,
             };
             if Box::pin(round.run(&mut cluster, &wrappers)).await == Outcome::RolledBack {
                 reusable = Some(cluster);
@@ -33,18 +50,20 @@ fn soak_major_upgrade_is_atomic_whichever_member_dies() {
 
 #[test]
 fn soak_restore_in_place_is_atomic_whichever_member_dies() {
-    run_test(async {
-        let wrappers = holds::write_wrappers("restore-wrappers");
-        let mut cluster = begin("restore-faults", wrappers.join("tanist")).await;
-        source::enable(&cluster, &Repository::directory(&cluster.stage.plan, "repository"), &MANUAL).await;
-        source::backup(&cluster, &["now"]).await;
-        source::wait_for_next_second().await;
-        for round in selected_rounds(OperationKind::RestoreInPlace) {
-            Box::pin(round.run(&mut cluster, &wrappers)).await;
-            source::wait_until_continuous(&cluster).await;
-        }
-        source::backup(&cluster, &["verify"]).await;
-    });
+    run_test(restore_in_rounds("restore-faults", selected_rounds(OperationKind::RestoreInPlace)));
+}
+
+async fn restore_in_rounds(name: &str, rounds: Vec<Round>) {
+    let wrappers = holds::write_wrappers(&format!("{name}-bin"));
+    let mut cluster = begin_patient(name, wrappers.join("tanist")).await;
+    source::enable(&cluster, &Repository::directory(&cluster.stage.plan, "repository"), &MANUAL).await;
+    source::backup(&cluster, &["now"]).await;
+    source::wait_for_next_second().await;
+    for round in rounds {
+        Box::pin(round.run(&mut cluster, &wrappers)).await;
+        source::wait_until_continuous(&cluster).await;
+    }
+    source::backup(&cluster, &["verify"]).await;
 }
 
 /// The rounds that must complete come last, because an upgraded cluster cannot be used again.
@@ -61,8 +80,13 @@ fn selected_rounds(kind: OperationKind) -> Vec<Round> {
 async fn begin(name: &str, binary: PathBuf) -> TestCluster {
     let mut cluster = TestCluster::begin_with(name, |options| options.binary = Some(binary)).await;
     cluster.load.take().unwrap().finish().await;
-    // All members prepare at once on the same processors.
-    tanist(&cluster, &["settings", "set", "failure_detection_ms=3000"]);
     sql(&cluster, &cluster.leader().await, CONTENTS);
+    cluster
+}
+
+/// Detects failures later, because all members prepare at once on the same processors.
+async fn begin_patient(name: &str, binary: PathBuf) -> TestCluster {
+    let cluster = begin(name, binary).await;
+    tanist(&cluster, &["settings", "set", "failure_detection_ms=3000"]);
     cluster
 }

@@ -10,7 +10,6 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Output};
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use api::Status;
 use nix::sys::signal::{Signal, kill};
@@ -23,7 +22,6 @@ use crate::harness::{options, run_test, turn, wait_until};
 const API_PORT: u16 = 7608;
 const PEERS_PORT: u16 = 7609;
 const POSTGRES_PORT: &str = "7632";
-static NETWORKS: AtomicU32 = AtomicU32::new(1);
 
 type Variables<'a> = &'a [(&'a str, &'a str)];
 
@@ -56,15 +54,13 @@ impl Hosts {
         let (permit, options) = (turn().await, options(name));
         fs::create_dir_all(&options.dir).unwrap();
         fs::write(options.dir.join("secret"), "the secret of this test\n").unwrap();
+        // No other test has this number.
+        let [high, low] = options.base_port.unwrap().to_be_bytes();
         Self {
             dir: options.dir,
             binary: options.binary.unwrap(),
             pg_bin: options.pg_bin.unwrap(),
-            network: format!(
-                "127.{}.{}",
-                std::process::id() % 250 + 1,
-                NETWORKS.fetch_add(1, Ordering::Relaxed)
-            ),
+            network: format!("127.{high}.{low}"),
             guards: Default::default(),
             _turn: permit,
         }

@@ -83,6 +83,7 @@ fn primary_with_a_full_disk_is_replaced_and_rejoins_when_space_is_freed() {
     }
     run_test(async {
         let (cluster, disks) = on_small_disks("full").await;
+        cluster.full_load().await;
         for _ in 0..2 {
             let (leader, term) = (cluster.leader().await, cluster.term().await);
             let dir = cluster.stage.plan.node_dir(&leader);
@@ -135,6 +136,7 @@ fn primary_with_a_hung_disk_is_replaced_and_later_rejoins() {
         .await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         let dir = cluster.stage.plan.node_dir(&leader);
+        cluster.full_load().await;
         let hung = disks.iter().find(|d| d.at() == dir).unwrap().hang().unwrap();
         cluster.next_term(term).await;
         drop(hung);

@@ -1,25 +1,15 @@
 //! DNS records that follow the primary, queried with `dig`.
 
 use std::fs::{self, Permissions};
-use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
 use playground::layout::PlannedNode;
+use test_support::free_port;
 
 use crate::harness::{TestCluster, run_test, wait_until};
 use crate::integrations::{SidecarProcess, integration_dir, logs, steer, write};
-
-/// A port that is free for both TCP and UDP.
-fn free_port() -> u16 {
-    loop {
-        let port = playground::layout::free_port().unwrap();
-        if UdpSocket::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
-}
 
 fn dig(port: u16, asked: &[&str]) -> String {
     let port = port.to_string();

@@ -36,6 +36,7 @@ fn failover_works_with_etcd_and_writes_survive_its_loss_of_quorum() {
         cluster.stage.start(&standby).unwrap();
         cluster.whole().await;
         cluster.writes_flow().await;
+        cluster.full_load().await;
         // No election is possible, so a crash of the primary stops writes until etcd recovers.
         assert!(fault::kill_postmaster(&cluster.stage, &leader));
         wait_until_quiet(cluster.load.as_ref().unwrap()).await;

@@ -10,6 +10,7 @@ use crate::harness::{TestCluster, local_sql, run_test, wait_until_quiet};
 fn a_switchover_there_and_back_loses_nothing() {
     run_test(async {
         let cluster = TestCluster::begin("switchover", 3).await;
+        cluster.full_load().await;
         for _ in 0..2 {
             cluster.hand_over().await;
             cluster.writes_flow().await;
@@ -36,6 +37,7 @@ fn a_killed_postmaster_is_replaced_and_comes_back() {
     run_test(async {
         let cluster = TestCluster::begin("postmaster", 3).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
+        cluster.full_load().await;
         assert!(fault::kill_postmaster(&cluster.stage, &leader));
         cluster.next_term(term).await;
         cluster.end().await;
@@ -56,6 +58,7 @@ fn frozen_postmaster_causes_a_failover() {
     run_test(async {
         let cluster = TestCluster::begin("frozen", 3).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
+        cluster.full_load().await;
         assert!(fault::freeze_postmaster(&cluster.stage, &leader));
         cluster.next_term(term).await;
         cluster.end().await;
@@ -69,6 +72,7 @@ fn writes_stop_without_standbys_and_resume_when_one_returns() {
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         let standbys: Vec<PlannedNode> =
             cluster.stage.plan.data_nodes().filter(|n| n.name != leader.name).cloned().collect();
+        cluster.full_load().await;
         for node in &standbys {
             fault::kill_node(&cluster.stage, node);
         }
@@ -87,6 +91,7 @@ fn writes_stop_without_standbys_and_resume_when_one_returns() {
 fn cluster_recovers_after_all_nodes_are_killed_and_restarted() {
     run_test(async {
         let cluster = TestCluster::begin("everything", 3).await;
+        cluster.full_load().await;
         for node in &cluster.stage.plan.nodes {
             fault::kill_node(&cluster.stage, node);
         }
@@ -118,6 +123,7 @@ fn async_mode_loses_no_acknowledged_write_when_only_the_postmaster_dies() {
     run_test(async {
         let cluster = TestCluster::begin_with("async", |o| o.durability = Some(Durability::Async)).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
+        cluster.full_load().await;
         assert!(fault::kill_postmaster(&cluster.stage, &leader));
         cluster.next_term(term).await;
         cluster.end().await;

@@ -104,6 +104,7 @@ fn agent_kills_the_primary_when_its_guard_is_frozen() {
     run_test(async {
         let cluster = TestCluster::begin_with("still", |o| o.durability = Some(Durability::Async)).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
+        cluster.full_load().await;
         let frozen = process::freeze(&process::find(&cluster.stage, &leader, ProcessTarget::Guard));
         assert_eq!(frozen.count(), 1);
         wait_until(|| cluster.stage.pids(&leader).postmaster.is_none(), "the server to be killed").await;

@@ -9,7 +9,7 @@ use api::Status;
 use api::client::ClientError;
 use api::requests::{CommandOutcome, SwitchoverBody};
 use checker::{CommitOutcome, History};
-use drill::load::{CLIENTS, INSERT_LIMIT, PAUSE, WriteLoad, WriterOptions, prepare};
+use drill::load::{CLIENTS, INSERT_LIMIT, PAUSE, Pace, WriteLoad, WriterOptions, prepare};
 use drill::verdict::examine;
 use playground::LocalCluster;
 use playground::layout::{ClusterOptions, PlannedNode};
@@ -24,6 +24,8 @@ pub const REWIND: &str = "(pg_rewind)";
 pub const FULL_COPY: &str = "(base backup)";
 /// The error code of a switchover that is refused because every standby is still starting or catching up.
 const NO_STANDBY_READY: &str = "TAN0118";
+/// Enough for five members.
+const PORTS_PER_CLUSTER: u16 = 50;
 /// Limits concurrent clusters to what two cores can run, regardless of `--test-threads`.
 static CLUSTERS: Semaphore = Semaphore::const_new(2);
 
@@ -55,7 +57,7 @@ pub fn options(name: &str) -> ClusterOptions {
         dir,
         nodes: None,
         wal_witness: false,
-        base_port: Some(0),
+        base_port: Some(test_support::reserve_ports(PORTS_PER_CLUSTER)),
         pg_bin: Some(pg_bin()),
         durability: None,
         binary: Some(binary()),
@@ -112,8 +114,10 @@ impl TestCluster {
     /// Restarts the load on `url`. Client numbers begin at `first`, and must differ from earlier ones to
     /// avoid duplicate rows.
     pub async fn redirect_load(&mut self, url: &str, first: u32) {
+        let pace = self.set_pace(Pace::Slow);
         self.load.take().unwrap().finish().await;
         self.load = Some(TestCluster::load(url, first));
+        self.set_pace(pace);
         self.writes_flow().await;
     }
 
@@ -136,8 +140,21 @@ impl TestCluster {
         prepare(&url).await.unwrap();
         let load = Some(WriteLoad::start(&url, CLIENTS).unwrap());
         let cluster = TestCluster { stage, load, dir, _turn: turn };
+        cluster.set_pace(Pace::Slow);
         cluster.writes_flow().await;
         cluster
+    }
+
+    /// Writes at full speed from now on, so that a fault races with commits. The load is otherwise slow, except in
+    /// `hand_over` and `lose_leader`.
+    pub async fn full_load(&self) {
+        self.set_pace(Pace::Full);
+        self.writes_flow().await;
+    }
+
+    /// Returns the previous pace.
+    fn set_pace(&self, pace: Pace) -> Pace {
+        self.load.as_ref().map_or(pace, |load| load.set_pace(pace))
     }
 
     pub async fn wait_until(&self, what: &str, holds: impl Fn(&Status) -> bool) -> Status {
@@ -167,6 +184,7 @@ impl TestCluster {
 
     /// Does one switchover, which must succeed. It is requested again only while no standby is ready.
     pub async fn hand_over(&self) {
+        let pace = self.set_pace(Pace::Full);
         let (from, term) = (self.leader().await, self.term().await);
         let (client, body) = (self.stage.client(), SwitchoverBody::default());
         let accepted = async || match client.send("POST", "/v1/switchover", &body).await {
@@ -182,13 +200,16 @@ impl TestCluster {
             Some(from.name.to_string()),
             "the switchover left the primary where it was"
         );
+        self.set_pace(pace);
     }
 
     /// Waits until 20 more writes are acknowledged.
     pub async fn writes_flow(&self) {
         let load = self.load.as_ref().unwrap();
         let (before, began) = (load.acknowledged(), Instant::now());
+        let pace = load.set_pace(Pace::Full);
         wait_until_more(load, before + 20, began).await;
+        load.set_pace(pace);
     }
 
     /// Waits until a term after `term` is writable and the load has resumed.
@@ -201,9 +222,14 @@ impl TestCluster {
 
     /// Kills the primary's host, waits for the failover, and starts the host again.
     pub async fn lose_leader(&self) {
+        let pace = self.set_pace(Pace::Full);
         let (leader, term) = (self.leader().await, self.term().await);
+        if self.load.is_some() {
+            self.writes_flow().await;
+        }
         fault_matrix::fault::kill_node(&self.stage, &leader);
         self.next_term(term).await;
+        self.set_pace(pace);
         self.stage.start(&leader).unwrap();
     }
 

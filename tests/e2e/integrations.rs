@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use checker::CommitOutcome;
 use drill::verdict::examine;
 use os::RunAs;
-use playground::layout::free_port;
+use test_support::free_port;
 
 use crate::harness::{TestCluster, run_test, tanist, try_tanist, wait_until};
 
@@ -80,7 +80,7 @@ fn haproxy_clients_reach_the_new_primary_after_a_switchover_and_a_failover() {
     run_test(async {
         let mut cluster = TestCluster::begin("haproxy", 3).await;
         let dir = integration_dir(&cluster);
-        let (write_port, read_port) = (free_port().unwrap(), free_port().unwrap());
+        let (write_port, read_port) = (free_port(), free_port());
         let socket = dir.join("admin").display().to_string();
         let listeners = [format!("127.0.0.1:{write_port}"), format!("127.0.0.1:{read_port}")];
         let asked =
@@ -119,7 +119,7 @@ fn pgbouncer_clients_see_no_errors_in_a_switchover_and_recover_after_a_failover(
     run_test(async {
         let mut cluster = TestCluster::begin("pgbouncer", 3).await;
         let dir = integration_dir(&cluster);
-        let port = free_port().unwrap();
+        let port = free_port();
         let url = at_port(&cluster, port);
         let password = url.split_once("postgres:").unwrap().1.split_once('@').unwrap().0;
         let (include, users) = (dir.join("tanist.ini"), dir.join("users"));
@@ -163,30 +163,25 @@ fn pgbouncer_clients_see_no_errors_in_a_switchover_and_recover_after_a_failover(
     });
 }
 
-#[test]
-fn haproxy_and_libpq_accept_the_exported_configuration() {
-    run_test(async {
-        let cluster = TestCluster::begin("export", 3).await;
-        let dir = integration_dir(&cluster);
-        let config = dir.join("login.cfg");
-        write(&config, &tanist(&cluster, &["export", "haproxy", "--login", "haproxy_check"]));
-        let checked = Command::new("haproxy").arg("-c").arg("-f").arg(&config).output().unwrap();
-        assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
-        let refused = try_tanist(&cluster, &["export", "haproxy", "--login", "x; drop"]).unwrap_err();
-        assert!(refused.contains("lower-case letters"), "{refused}");
+pub fn haproxy_and_libpq_accept_the_exported_configuration(cluster: &TestCluster) {
+    let dir = integration_dir(cluster);
+    let config = dir.join("login.cfg");
+    write(&config, &tanist(cluster, &["export", "haproxy", "--login", "haproxy_check"]));
+    let checked = Command::new("haproxy").arg("-c").arg("-f").arg(&config).output().unwrap();
+    assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
+    let refused = try_tanist(cluster, &["export", "haproxy", "--login", "x; drop"]).unwrap_err();
+    assert!(refused.contains("lower-case letters"), "{refused}");
 
-        let password = cluster.stage.document().write_url.split_once("postgres:").unwrap().1.to_string();
-        let password = password.split_once('@').unwrap().0;
-        let recovering = |more: &[&str]| {
-            let url = tanist(
-                &cluster,
-                &[&["export", "libpq", "--user", "postgres", "--driver", "libpq"], more].concat(),
-            );
-            let asked = ["-XAt", "-c", "select pg_is_in_recovery()", url.trim()];
-            let out = Command::new("psql").args(asked).env("PGPASSWORD", password).output().unwrap();
-            format!("{}{}", String::from_utf8_lossy(&out.stdout).trim(), String::from_utf8_lossy(&out.stderr))
-        };
-        assert_eq!((recovering(&[]), recovering(&["--read"])), ("f".to_string(), "t".to_string()));
-        cluster.end().await;
-    });
+    let password = cluster.stage.document().write_url.split_once("postgres:").unwrap().1.to_string();
+    let password = password.split_once('@').unwrap().0;
+    let recovering = |more: &[&str]| {
+        let url = tanist(
+            cluster,
+            &[&["export", "libpq", "--user", "postgres", "--driver", "libpq"], more].concat(),
+        );
+        let asked = ["-XAt", "-c", "select pg_is_in_recovery()", url.trim()];
+        let out = Command::new("psql").args(asked).env("PGPASSWORD", password).output().unwrap();
+        format!("{}{}", String::from_utf8_lossy(&out.stdout).trim(), String::from_utf8_lossy(&out.stderr))
+    };
+    assert_eq!((recovering(&[]), recovering(&["--read"])), ("f".to_string(), "t".to_string()));
 }

@@ -1,7 +1,7 @@
 //! End-to-end tests with real servers, agents and faults.
 //!
 //! Most tests end by verifying every member's data, before and after a full restart. Speed is left to the
-//! benchmarks. At most two clusters run at once. Tests whose names begin with `soak_` run only in `make
+//! benchmarks. One process runs at most two clusters at once. Tests whose names begin with `soak_` run only in `make
 //! soak`.
 
 #![allow(clippy::unwrap_used)] // A panic fails the test.
@@ -16,6 +16,7 @@ mod cleanup;
 mod company_logins;
 mod cutover_faults;
 mod declared;
+mod discarded_commits;
 mod disk;
 mod dns;
 mod doctor;
@@ -52,6 +53,7 @@ mod self_healing;
 mod servers;
 mod sessions;
 mod settings;
+mod shared_cluster;
 mod shutdown;
 mod sizing;
 mod slots;

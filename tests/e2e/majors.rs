@@ -104,6 +104,7 @@ fn proxy_resolves_an_in_flight_commit_on_the_new_primary_after_a_failover() {
         wait_until_true(&cluster, &leader, &waits).await;
         cluster.writes_flow().await;
         assert!(!commit.is_finished());
+        cluster.full_load().await;
         fault::kill_node(&cluster.stage, &leader);
         cluster.next_term(term).await;
         assert_eq!(rows(&commit.await.unwrap().unwrap()).await, 1);

@@ -13,6 +13,7 @@ use crate::harness::{
 fn reinit_reclones_a_standby_while_writes_continue() {
     run_test(async {
         let cluster = TestCluster::begin("reinit", 3).await;
+        cluster.full_load().await;
         let (standby, since) = (cluster.standby().await, cluster.revision().await);
         cluster.reinit(&standby).await;
         cluster
@@ -31,6 +32,7 @@ fn reinit_reclones_a_standby_while_writes_continue() {
 fn two_nodes_and_a_witness_keep_writing_while_the_standby_is_down() {
     run_test(async {
         let cluster = TestCluster::begin("witness", 2).await;
+        cluster.full_load().await;
         let standby = cluster.standby().await;
         fault::kill_node(&cluster.stage, &standby);
         cluster.wait_until("the leader alone", |s| s.degraded && s.sync.acks == 0).await;
@@ -46,6 +48,7 @@ fn two_nodes_and_a_witness_keep_writing_while_the_standby_is_down() {
 fn a_standby_killed_in_the_middle_of_its_clone_is_cloned_again() {
     run_test(async {
         let cluster = TestCluster::begin("mid-clone", 3).await;
+        cluster.full_load().await;
         let (standby, term) = (cluster.standby().await, cluster.term().await);
         let staging = cluster.stage.plan.node_dir(&standby).join("pgdata.new");
         for _ in 0..2 {
@@ -65,6 +68,7 @@ fn a_standby_killed_in_the_middle_of_its_clone_is_cloned_again() {
 /// Returns the old primary, which is still cut off, and the new one.
 async fn partition_and_diverge(cluster: &TestCluster) -> (PlannedNode, PlannedNode) {
     let (old, term) = (cluster.leader().await, cluster.term().await);
+    cluster.full_load().await;
     fault::cut(&cluster.stage, &old).unwrap();
     // This unacknowledged write makes the old primary diverge.
     let _ = try_local_sql(cluster, &old, "INSERT INTO ledger VALUES (98, 1)");
@@ -91,6 +95,35 @@ fn rewind_does_not_copy_unused_wal_segments() {
         let line = cluster.wait_until_rejoined(&old, since).await;
         assert!(line.contains(REWIND), "{line}");
         assert_eq!(names.map(|name| path(&old, &name).exists()), [true, false]);
+        cluster.end().await;
+    });
+}
+
+#[test]
+fn postgresql_18_loses_no_commit_in_a_partition_a_crash_a_host_failure_and_a_switchover() {
+    if !require_root("faults on PostgreSQL 18") {
+        return;
+    }
+    run_test(async {
+        let cluster = TestCluster::begin_with("faults-18", |options| {
+            options.isolate = true;
+            options.pg_bin = Some(crate::operations::release("18"));
+        })
+        .await;
+        let since = cluster.revision().await;
+        let (old, new) = partition_and_diverge(&cluster).await;
+        fault::heal(&cluster.stage, &old).unwrap();
+        let line = cluster.wait_until_rejoined(&old, since).await;
+        assert!(line.contains(REWIND), "{line}");
+        cluster.whole().await;
+
+        let term = cluster.term().await;
+        assert!(fault::kill_postmaster(&cluster.stage, &new));
+        cluster.next_term(term).await;
+        cluster.whole().await;
+        cluster.lose_leader().await;
+        cluster.whole().await;
+        cluster.hand_over().await;
         cluster.end().await;
     });
 }

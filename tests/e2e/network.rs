@@ -33,6 +33,7 @@ fn partitioned_primary_acknowledges_no_commit_and_rejoins_as_a_standby() {
         let (pgdata, since) = (cluster.stage.plan.node_dir(&leader).join("pgdata"), cluster.revision().await);
         // Held open, so that a re-cloned directory cannot reuse its inode.
         let directory = fs::File::open(pgdata.join("base")).unwrap();
+        cluster.full_load().await;
         fault::cut(&cluster.stage, &leader).unwrap();
         // On a slow machine the server may be fenced before it commits this.
         let diverged =
@@ -70,6 +71,7 @@ fn partitioned_standby_leaves_and_rejoins_the_synchronous_set() {
     run_test(async {
         let cluster = isolated("cut-standby").await;
         let (standby, term) = (cluster.standby().await, cluster.term().await);
+        cluster.full_load().await;
         fault::cut(&cluster.stage, &standby).unwrap();
         let out = |s: &api::Status| !s.sync.names.contains(&standby.name.to_string());
         cluster.wait_until("its removal from the sync set", out).await;
@@ -91,6 +93,7 @@ fn primary_whose_port_no_standby_reaches_is_replaced() {
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         let data = cluster.stage.plan.data_nodes();
         let others: Vec<PlannedNode> = data.filter(|n| n.name != leader.name).cloned().collect();
+        cluster.full_load().await;
         let closed = fault::link::close_port(&cluster.stage, &leader, &others).unwrap();
         let after = cluster.wait_until("the next term", |s| s.term > term && s.writable).await;
         assert_ne!(after.leader.as_deref(), Some(leader.name.as_str()), "elected again");

@@ -64,6 +64,7 @@ fn minor_version_upgrade_causes_no_client_error() {
         cluster
             .wait_until("the pending restart", |s| s.members.iter().all(|m| m.note.contains(&waits)))
             .await;
+        cluster.full_load().await;
         let said = tanist(&cluster, &["restart"]);
         assert!(said.contains("restarted n1, n2, n3 in"), "{said}");
         assert!(cluster.stage.plan.data_nodes().all(|n| runs(n).starts_with(&newest)));
@@ -79,6 +80,7 @@ fn minor_version_upgrade_causes_no_client_error() {
 fn member_in_maintenance_can_stop_without_alerts() {
     run_test(async {
         let cluster = TestCluster::begin_behind_proxy("maintenance").await;
+        cluster.full_load().await;
         let node = cluster.leader().await;
         tanist(&cluster, &["maintenance", node.name.as_str(), "on"]);
         assert_ne!(cluster.leader().await.name, node.name);
@@ -159,6 +161,7 @@ async fn is_refused(cluster: &TestCluster, node: &PlannedNode) {
 fn tanist_itself_is_upgraded_host_by_host_and_no_client_notices() {
     run_test(async {
         let cluster = TestCluster::begin_behind_proxy("next").await;
+        cluster.full_load().await;
         let (term, program) = (cluster.term().await, cluster.stage.plan.binary.clone());
         let next = program.with_file_name("tanist-next");
         std::fs::copy(&program, &next).unwrap();

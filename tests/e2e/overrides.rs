@@ -53,6 +53,7 @@ fn former_primary_started_with_pg_ctl_is_read_only() {
         let cluster = TestCluster::begin("by-hand", 3).await;
         cluster.whole().await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
+        cluster.full_load().await;
         fault::kill_node(&cluster.stage, &leader);
         cluster.next_term(term).await;
         let dir = cluster.stage.plan.node_dir(&leader);

@@ -21,6 +21,7 @@ pub async fn rows(client: &Client) -> i64 {
 fn switchover_behind_the_proxy_causes_no_client_error() {
     run_test(async {
         let cluster = TestCluster::begin_behind_proxy("proxy-switchover").await;
+        cluster.full_load().await;
         let idle = client(&cluster.stage.document().write_url).await;
         idle.batch_execute("CREATE TABLE kept (n int)").await.unwrap();
         let prepared = idle.prepare("INSERT INTO kept VALUES ($1)").await.unwrap();
@@ -51,6 +52,7 @@ fn switchover_behind_the_proxy_causes_no_client_error() {
 fn failover_behind_the_proxy_aborts_only_open_transactions() {
     run_test(async {
         let cluster = TestCluster::begin_behind_proxy("proxy-lost").await;
+        cluster.full_load().await;
         let url = cluster.stage.document().write_url;
         let (idle, open) = (client(&url).await, client(&url).await);
         idle.batch_execute("CREATE TABLE kept (n int)").await.unwrap();
@@ -105,23 +107,18 @@ fn a_statement_that_crashes_its_server_is_run_on_two_servers_at_most() {
     });
 }
 
-#[test]
-fn readers_go_to_standbys_and_wrong_passwords_are_rejected() {
-    run_test(async {
-        let cluster = TestCluster::begin_behind_proxy("proxy-read").await;
-        let document = cluster.stage.document();
-        let reader = client(&document.read_url).await;
-        for _ in 0..20 {
-            let row = reader.query_one("SELECT pg_is_in_recovery()", &[]).await.unwrap();
-            assert!(row.get::<_, bool>(0), "a reader was sent to the leader while replicas were there");
-        }
-        let wrong = document.write_url.replace("postgres:", "postgres:x");
-        for url in [wrong.clone(), wrong.replace("//postgres:", "//nobody:")] {
-            let refused = tokio_postgres::connect(&url, NoTls).await.err().expect("a wrong password");
-            assert_eq!(refused.code(), Some(&SqlState::INVALID_PASSWORD), "{refused}");
-        }
-        end_without_client_errors(cluster).await;
-    });
+pub async fn readers_go_to_standbys_and_wrong_passwords_are_rejected(cluster: &TestCluster) {
+    let document = cluster.stage.document();
+    let reader = client(&document.read_url).await;
+    for _ in 0..20 {
+        let row = reader.query_one("SELECT pg_is_in_recovery()", &[]).await.unwrap();
+        assert!(row.get::<_, bool>(0), "a reader was sent to the leader while replicas were there");
+    }
+    let wrong = document.write_url.replace("postgres:", "postgres:x");
+    for url in [wrong.clone(), wrong.replace("//postgres:", "//nobody:")] {
+        let refused = tokio_postgres::connect(&url, NoTls).await.err().expect("a wrong password");
+        assert_eq!(refused.code(), Some(&SqlState::INVALID_PASSWORD), "{refused}");
+    }
 }
 
 #[test]

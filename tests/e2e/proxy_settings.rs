@@ -18,6 +18,7 @@ use crate::shutdown::add_local_proxy;
 fn a_members_proxy_follows_the_settings_of_the_cluster() {
     run_test(async {
         let cluster = TestCluster::begin_behind_proxy("proxy-settings").await;
+        cluster.full_load().await;
         let node = cluster.standby().await;
         let (_, url) = add_local_proxy(&cluster, &node).await;
         let set = |pairs: &[&str]| try_tanist(&cluster, &[&["settings", "set"], pairs].concat());

@@ -116,6 +116,7 @@ fn no_query_reaches_an_unfenced_former_primary() {
             .map(|target| find(&cluster.stage, &leader, target))
             .concat();
         assert_eq!(pids.len(), 2);
+        cluster.full_load().await;
         let frozen = freeze(&pids);
         cluster.next_term(term).await;
         let direct = try_local_sql(&cluster, &leader, "SELECT pg_is_in_recovery()");

@@ -88,6 +88,7 @@ async fn wait_until_replay_has_crawled(cluster: &TestCluster, seconds: u64) {
 fn slow_wal_replay_is_not_interrupted_while_it_progresses() {
     run_test(async {
         let cluster = TestCluster::begin("long-recovery", 3).await;
+        cluster.full_load().await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         session(&cluster, &leader, "CREATE TABLE big AS SELECT generate_series(1, 2000000)").await;
         lose_power(&cluster);
@@ -102,6 +103,7 @@ fn slow_wal_replay_is_not_interrupted_while_it_progresses() {
 fn a_standby_that_accepts_no_login_is_promoted() {
     run_test(async {
         let cluster = TestCluster::begin("no-login", 3).await;
+        cluster.full_load().await;
         // The standbys replay the lock on pg_class and hold it until they are promoted.
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         let locking = session(&cluster, &leader, "BEGIN; CLUSTER pg_class USING pg_class_oid_index").await;
@@ -178,6 +180,7 @@ fn blocked_agent_logins_do_not_cause_a_failover() {
         cluster.writes_flow().await;
         assert_eq!((cluster.term().await, cluster.stage.pids(&leader).postmaster), (term, postmaster));
 
+        cluster.full_load().await;
         assert!(fault::freeze_postmaster(&cluster.stage, &leader));
         cluster.next_term(term).await;
         let history = tanist(&cluster, &["history", "--json"]);
@@ -190,6 +193,7 @@ fn blocked_agent_logins_do_not_cause_a_failover() {
 fn a_stopped_backend_causes_a_failover_only_if_it_blocks_the_wal() {
     run_test(async {
         let cluster = TestCluster::begin("wal-lock", 3).await;
+        cluster.full_load().await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         let postmaster = cluster.stage.pids(&leader).postmaster;
         // A backend sleeps for `commit_delay` while it holds the WAL write lock.
@@ -338,6 +342,7 @@ fn standbys_still_replicate_after_repeatedly_aborted_promotions() {
         };
         let cluster = TestCluster::begin("aborted-promotions", 3).await;
         let (leader, mut term) = (cluster.leader().await, cluster.term().await);
+        cluster.full_load().await;
         assert!(fault::kill_postmaster(&cluster.stage, &leader));
         let steps = [
             PromotionStep::Elected,

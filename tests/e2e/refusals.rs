@@ -132,24 +132,19 @@ fn alter_system_on_managed_settings_is_reverted() {
     });
 }
 
-#[test]
-fn second_agent_with_the_same_name_is_refused() {
-    run_test(async {
-        let cluster = TestCluster::begin("namesake", 3).await;
-        let standby = cluster.standby().await;
-        let incarnation = |s: &Status| s.members.iter().find(|m| m.name == standby.name.as_str()).cloned();
-        let before = incarnation(&cluster.stage.status().await.unwrap());
-        let (mut namesake, dir) = namesake(&cluster, &standby);
-        let refused = wait_until_logged(&dir, "TAN0618").await;
-        cluster.writes_flow().await;
-        let after = incarnation(&cluster.stage.status().await.unwrap());
-        // Killing the guard also ends its agent.
-        let _ = namesake.kill();
-        let _ = namesake.wait();
-        assert!(refused, "the second agent was not refused");
-        assert_eq!(before.unwrap().standing, after.unwrap().standing);
-        cluster.end().await;
-    });
+pub async fn second_agent_with_the_same_name_is_refused(cluster: &TestCluster) {
+    let standby = cluster.standby().await;
+    let incarnation = |s: &Status| s.members.iter().find(|m| m.name == standby.name.as_str()).cloned();
+    let before = incarnation(&cluster.stage.status().await.unwrap());
+    let (mut namesake, dir) = namesake(cluster, &standby);
+    let refused = wait_until_logged(&dir, "TAN0618").await;
+    cluster.writes_flow().await;
+    let after = incarnation(&cluster.stage.status().await.unwrap());
+    // Killing the guard also ends its agent.
+    let _ = namesake.kill();
+    let _ = namesake.wait();
+    assert!(refused, "the second agent was not refused");
+    assert_eq!(before.unwrap().standing, after.unwrap().standing);
 }
 
 /// Starts a second host with the name of `node`, but with its own ports and an empty directory.

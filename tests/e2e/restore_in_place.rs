@@ -17,6 +17,7 @@ use crate::backups::source::{
     MANUAL, archive_wal, backup, command, enable, labels, list, quiet_cluster, set, sql, switch_wal,
     wait_for_next_second, wait_until_continuous,
 };
+use crate::discarded_commits::{LongDeletion, assert_deletion_is_undone};
 use crate::harness::{FULL_COPY, REWIND, TestCluster, pg_bin, run_test, try_local_sql, wait_until};
 
 const ROWS: &str = "SELECT string_agg(id::text, ' ' ORDER BY id) FROM orders";
@@ -27,7 +28,11 @@ fn restore_in_place_keeps_exactly_the_rows_before_the_target_and_can_be_undone()
         let (cluster, repository) = quiet_cluster("in-place").await;
         assert_fails(restore(&cluster, "0/1"), "TAN1001");
         back_up_orders(&cluster, &repository).await;
+        let primary = cluster.leader().await;
+        let standbys: Vec<_> = cluster.stage.plan.data_nodes().filter(|n| n.name != primary.name).collect();
+        let deletion = LongDeletion::begin(&cluster).await;
         let target = insert(&cluster, 1).await;
+        deletion.commit_and_read(&cluster, &standbys).await;
         insert(&cluster, 2).await;
         for (bad, code) in [("2020-01-01 00:00+00", "TAN1005"), ("2999-01-01 00:00+00", "TAN1151")] {
             assert_fails(restore(&cluster, bad), code);
@@ -35,10 +40,11 @@ fn restore_in_place_keeps_exactly_the_rows_before_the_target_and_can_be_undone()
         assert_fails(undo(&cluster), "TAN1152");
         assert_fails(command(&cluster, &["restore", "--in-place", "--to", &target]), "TAN0009");
 
-        rewinds_the_others(&cluster, restore(&cluster, &target)).await;
+        reclones_the_others(&cluster, restore(&cluster, &target)).await;
         insert(&cluster, 3).await;
         wait_until_rows(&cluster, "1 3").await;
-        rewinds_the_others(&cluster, undo(&cluster)).await;
+        assert_deletion_is_undone(&cluster, &standbys);
+        reclones_the_others(&cluster, undo(&cluster)).await;
         wait_until_rows(&cluster, "1 2").await;
 
         cluster.lose_leader().await;
@@ -50,7 +56,7 @@ fn restore_in_place_keeps_exactly_the_rows_before_the_target_and_can_be_undone()
 }
 
 #[test]
-fn soak_absent_member_is_rewound_with_archived_wal_and_rotated_passwords() {
+fn soak_absent_member_is_recloned_despite_removed_wal_and_rotated_passwords() {
     run_test(async {
         let (cluster, repository) = quiet_cluster("in-place-absent").await;
         let first = back_up_orders(&cluster, &repository).await;
@@ -85,7 +91,7 @@ fn soak_absent_member_is_rewound_with_archived_wal_and_rotated_passwords() {
         let revision = cluster.revision().await;
         json(restore(&cluster, &target));
         cluster.stage.start(&absent).unwrap();
-        assert_rewound(&cluster, &absent, revision).await;
+        assert_rebuilt(&cluster, &absent, revision, FULL_COPY).await;
         wait_until_rows(&cluster, "1").await;
         let secrets = cluster.stage.plan.node_dir(&primary).join("secrets");
         let mut login = psql(&cluster.stage.plan, Path::new("127.0.0.1"), primary.postgres, "SHOW work_mem");
@@ -97,7 +103,7 @@ fn soak_absent_member_is_rewound_with_archived_wal_and_rotated_passwords() {
             backup(&cluster, &["now", "--full"]).await;
         }
         assert!(labels(&cluster).contains(&first));
-        rewinds_the_others(&cluster, restore(&cluster, &later)).await;
+        reclones_the_others(&cluster, restore(&cluster, &later)).await;
         wait_until_rows(&cluster, "1 2").await;
     });
 }
@@ -179,7 +185,7 @@ fn soak_restore_in_place_keeps_tablespaces_and_wal_on_their_volumes() {
         sql(&cluster, &primary, "SELECT pg_create_restore_point('safe')");
         sql(&cluster, &primary, "DROP TABLE orders");
 
-        rewinds_the_others(&cluster, restore(&cluster, "safe")).await;
+        reclones_the_others(&cluster, restore(&cluster, "safe")).await;
         json(command(&cluster, &["restore", "--remove-old", "--yes"]));
         insert(&cluster, 2).await;
         wait_until_rows(&cluster, "1 2").await;
@@ -220,7 +226,7 @@ fn soak_delayed_standby_drops_the_abandoned_wal_and_subscriptions_are_reported()
         );
         assert_eq!(sql(&cluster, &delayed, ROWS), "");
         delay("0");
-        assert_rewound(&cluster, &delayed, revision).await;
+        assert_rebuilt(&cluster, &delayed, revision, REWIND).await;
         insert(&cluster, 3).await;
         wait_until_rows(&cluster, "1 3").await;
     });
@@ -243,7 +249,7 @@ fn soak_impossible_restore_in_place_changes_nothing() {
         let label = backup(&cluster, &["now"]).await;
         assert_eq!(cluster.term().await, term);
         insert(&cluster, 2).await;
-        rewinds_the_others(&cluster, restore(&cluster, &label)).await;
+        reclones_the_others(&cluster, restore(&cluster, &label)).await;
         wait_until_rows(&cluster, "1").await;
     });
 }
@@ -292,7 +298,7 @@ fn soak_backup_from_before_an_upgrade_stays_restorable() {
         cluster.whole().await;
         let target = insert(&cluster, 3).await;
         insert(&cluster, 4).await;
-        rewinds_the_others(&cluster, restore(&cluster, &target)).await;
+        reclones_the_others(&cluster, restore(&cluster, &target)).await;
         wait_until_rows(&cluster, "1 2 3").await;
         backup(&cluster, &["verify"]).await;
     });
@@ -326,25 +332,26 @@ fn pgdata(cluster: &TestCluster, node: &PlannedNode) -> PathBuf {
     cluster.stage.plan.node_dir(node).join("pgdata")
 }
 
-/// Runs `restore`, and checks that the member without a restored copy is rewound.
-async fn rewinds_the_others(cluster: &TestCluster, restore: Command) {
+/// Runs `restore`, and checks that the member without a restored copy is re-cloned.
+async fn reclones_the_others(cluster: &TestCluster, restore: Command) {
     let revision = cluster.revision().await;
     let result = json(restore);
     assert_eq!((&result["state"], &result["problem"]), (&Value::from("restored"), &Value::Null));
     let has_copy =
         |node: &PlannedNode| result["members"].as_array().unwrap().contains(&node.name.as_str().into());
-    assert_rewound(cluster, cluster.stage.plan.data_nodes().find(|node| !has_copy(node)).unwrap(), revision)
-        .await;
+    let other = cluster.stage.plan.data_nodes().find(|node| !has_copy(node)).unwrap();
+    assert_rebuilt(cluster, other, revision, FULL_COPY).await;
 }
 
-async fn assert_rewound(cluster: &TestCluster, node: &PlannedNode, revision: u64) {
-    let is_rewound = || {
+/// Asserts that `node` was rebuilt by `method` since `revision`, and that no member was rebuilt otherwise.
+async fn assert_rebuilt(cluster: &TestCluster, node: &PlannedNode, revision: u64, method: &str) {
+    let is_rebuilt = || {
         let history = stdout(&mut command(cluster, &["history", "--since", &revision.to_string()]));
-        assert!(!history.contains(FULL_COPY), "{history}");
-        history.lines().any(|line| line.contains(node.name.as_str()) && line.contains(REWIND))
+        assert!(!history.contains(if method == REWIND { FULL_COPY } else { REWIND }), "{history}");
+        history.lines().any(|line| line.contains(node.name.as_str()) && line.contains(method))
     };
     cluster.whole().await;
-    wait_until(is_rewound, "the rewind").await;
+    wait_until(is_rebuilt, "the rebuild").await;
 }
 
 async fn wait_until_rows(cluster: &TestCluster, rows: &str) {

@@ -91,6 +91,7 @@ fn between(cluster: &TestCluster) -> Vec<PathBuf> {
 fn rotation_revokes_old_passwords_without_disturbing_clients() {
     run_test(async {
         let mut cluster = begin("secrets", |o| o.nodes = Some(3)).await;
+        cluster.full_load().await;
         let (leader, standby, term) = (cluster.leader().await, cluster.standby().await, cluster.term().await);
         let (old, token) = (
             secrets_of(&cluster, &leader),

@@ -93,6 +93,7 @@ impl PinnedClients {
 fn listen_and_advisory_locks_survive_switchovers() {
     run_test(async {
         let cluster = TestCluster::begin_behind_proxy("moved-sessions").await;
+        cluster.full_load().await;
         let url = cluster.stage.document().write_url;
         let (_, other_proxy) = add_local_proxy(&cluster, &cluster.standby().await).await;
         let movable = PinnedClients::connect(&url).await;

@@ -18,6 +18,25 @@ async fn every_server_has(cluster: &TestCluster, name: &str, value: &str) {
     wait_until(all, &format!("{name} = {value}")).await;
 }
 
+/// `max_connections` must never be lower on a standby than on its primary.
+async fn raise_and_lower_max_connections(cluster: &TestCluster) {
+    cluster.full_load().await;
+    for (value, order) in [("260", "n2, n3, n1"), ("120", "")] {
+        let said = tanist(cluster, &["settings", "set", &format!("max_connections={value}")]);
+        assert!(said.contains("'tanist restart' to apply"), "{said}");
+        let told = |s: &api::Status| s.members.iter().all(|m| m.note.contains("max_connections"));
+        // The second round restarts without waiting, as a script would, and must still choose the right
+        // order.
+        if !order.is_empty() {
+            cluster.wait_until("the pending restart", told).await;
+        }
+        let said = tanist(cluster, &["restart"]);
+        assert!(said.contains("restarted n1, n2, n3 in") && said.contains(order), "{said}");
+        every_server_has(cluster, "max_connections", value).await;
+        cluster.whole().await;
+    }
+}
+
 #[test]
 fn settings_reach_every_server_by_reload_or_restart() {
     run_test(async {
@@ -28,21 +47,7 @@ fn settings_reach_every_server_by_reload_or_restart() {
             &["settings", "set", "work_mem = '8MB' # pasted", "default_transaction_isolation=serializable"],
         );
         every_server_has(&cluster, "work_mem", "8MB").await;
-        // Raise and then lower `max_connections`, which must never be lower on a standby than on its primary.
-        for (value, order) in [("260", "n2, n3, n1"), ("120", "")] {
-            let said = tanist(&cluster, &["settings", "set", &format!("max_connections={value}")]);
-            assert!(said.contains("'tanist restart' to apply"), "{said}");
-            let told = |s: &api::Status| s.members.iter().all(|m| m.note.contains("max_connections"));
-            // The second round restarts without waiting, as a script would, and must still choose the right
-            // order.
-            if !order.is_empty() {
-                cluster.wait_until("the pending restart", told).await;
-            }
-            let said = tanist(&cluster, &["restart"]);
-            assert!(said.contains("restarted n1, n2, n3 in") && said.contains(order), "{said}");
-            every_server_has(&cluster, "max_connections", value).await;
-            cluster.whole().await;
-        }
+        raise_and_lower_max_connections(&cluster).await;
         let verbose = ["log_error_verbosity=verbose", "shared_preload_libraries=pg_stat_statements"];
         tanist(&cluster, &["settings", "set", "--dry-run", verbose[0], verbose[1], "logging_collector=on"]);
         tanist(&cluster, &["settings", "set", "default_transaction_isolation="]);

@@ -33,7 +33,7 @@ fn is_shut_down_cleanly(cluster: &TestCluster, node: &PlannedNode) -> bool {
 
 /// Restarts `node` with a proxy of its own; returns that proxy's port and URL.
 pub async fn add_local_proxy(cluster: &TestCluster, node: &PlannedNode) -> (u16, String) {
-    let [write, read] = [(); 2].map(|()| playground::layout::free_port().unwrap());
+    let [write, read] = [(); 2].map(|()| test_support::free_port());
     cluster.stage.stop(node);
     let path = cluster.stage.plan.node_dir(node).join("tanist.toml");
     let config = fs::read_to_string(&path).unwrap();
@@ -50,6 +50,7 @@ pub async fn add_local_proxy(cluster: &TestCluster, node: &PlannedNode) -> (u16,
 fn stopping_the_primary_is_a_switchover_and_stopping_a_standby_drains_its_proxy() {
     run_test(async {
         let cluster = TestCluster::begin_behind_proxy("stop").await;
+        cluster.full_load().await;
         let (primary, term) = (cluster.leader().await, cluster.term().await);
         terminate(&cluster, &primary);
         wait_until_stopped(&cluster, &primary).await;
@@ -78,6 +79,7 @@ fn stopping_the_primary_is_a_switchover_and_stopping_a_standby_drains_its_proxy(
 fn primary_stops_without_a_switchover_if_all_members_stop_or_failover_is_paused() {
     run_test(async {
         let cluster = TestCluster::begin("stop-all", 3).await;
+        cluster.full_load().await;
         let (primary, nodes) = (cluster.leader().await, &cluster.stage.plan.nodes);
         nodes.iter().filter(|n| n.name != primary.name).for_each(|node| terminate(&cluster, node));
         terminate(&cluster, &primary);

@@ -35,7 +35,10 @@ impl Drop for Host {
 fn init_sizes_the_cluster_unless_first_start_overrides_it() {
     run_test(async {
         let (_turn, dir) = (turn().await, options("sized").dir);
-        let flags = "init --json --name db1 --address 127.0.0.1 --no-proxy --api-port 7708 --peers-port 7709 --pg-port 7732";
+        let [api, peers, port] = [(); 3].map(|()| test_support::free_port().to_string());
+        let flags = format!(
+            "init --json --name db1 --address 127.0.0.1 --no-proxy --api-port {api} --peers-port {peers} --pg-port {port}"
+        );
         let mut init = Command::new(binary());
         init.args(flags.split(' ')).arg("--pg-bin").arg(pg_bin());
         let output =
@@ -53,7 +56,7 @@ fn init_sizes_the_cluster_unless_first_start_overrides_it() {
         };
         let query = |sql: &str| {
             let mut psql = Command::new(pg_bin().join("psql"));
-            psql.args(["-XqAt", "-U", "postgres", "-p", "7732", "-c", sql, "-h"])
+            psql.args(["-XqAt", "-U", "postgres", "-p", &port, "-c", sql, "-h"])
                 .arg(host.dir.join("data/run"));
             String::from_utf8_lossy(&psql.output().unwrap().stdout).trim().to_string()
         };

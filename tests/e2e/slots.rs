@@ -109,6 +109,7 @@ async fn check_decoding_continues_after_failover(
 ) {
     local_sql(cluster, leader, "INSERT INTO sold SELECT generate_series(51, 100)");
     let term = cluster.term().await;
+    cluster.full_load().await;
     fault::kill_node(&cluster.stage, leader);
     cluster.next_term(term).await;
     let next = cluster.leader().await;

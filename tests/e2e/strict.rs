@@ -18,7 +18,7 @@ async fn client(url: &str) -> Client {
 
 /// Restarts the proxy with strict reads, and returns its metrics port.
 fn begin_strictly(cluster: &TestCluster) -> u16 {
-    let port = playground::layout::free_port().unwrap();
+    let port = test_support::free_port();
     let mut file = OpenOptions::new().append(true).open(cluster.stage.plan.dir.join("proxy.toml")).unwrap();
     write!(file, "read_consistency = \"strict\"\n[metrics]\nlisten = \"127.0.0.1:{port}\"\n").unwrap();
     cluster.stage.stop_proxy();
@@ -71,6 +71,7 @@ fn strict_reads_wait_without_a_lease_and_survive_failovers() {
         reader.batch_execute("SELECT 3").await.unwrap();
         cluster.whole().await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
+        cluster.full_load().await;
         fault_matrix::fault::kill_node(&cluster.stage, &leader);
         cluster.next_term(term).await;
         reader.batch_execute("SELECT 4").await.unwrap();

@@ -29,9 +29,10 @@ struct Release {
     package: &'static str,
 }
 
-const RELEASES: [Release; 2] = [
+const RELEASES: [Release; 3] = [
     Release { commit: "c2a09d6", level: 1, package: "cli" },
     Release { commit: "7a4e9bcd", level: 4, package: "tanist" },
+    Release { commit: "86064053", level: 5, package: "tanist" },
 ];
 /// The compatibility level that introduced the `proxy.*` settings.
 const PROXY_LEVEL: u32 = 3;
@@ -61,6 +62,7 @@ fn upgrade_host_by_host(release: &Release, program: &Path) {
 
         // Switch over to each version in turn, so that each also runs as a standby of the other.
         let old: Vec<_> = cluster.stage.plan.data_nodes().filter(|n| n.name != first.name).collect();
+        cluster.full_load().await;
         for to in [&first, old[0]] {
             tanist(&cluster, &["switchover", "--to", to.name.as_str()]);
             cluster.whole().await;
@@ -99,6 +101,7 @@ fn upgrade_host_by_host(release: &Release, program: &Path) {
 fn upgrade_after_a_full_stop(release: &Release, program: &Path) {
     run_test(async {
         let cluster = created_by(program, "full-stop").await;
+        cluster.full_load().await;
         // One member is left with a crashed server, as by a power loss.
         fault::kill_node(&cluster.stage, &cluster.standby().await);
         cluster.stage.down(false).unwrap();
@@ -120,7 +123,8 @@ fn upgrade_after_a_full_stop(release: &Release, program: &Path) {
 async fn created_by(released: &Path, name: &str) -> TestCluster {
     let cluster = TestCluster::begin_behind_proxy_with(name, |options| {
         let mut up = Command::new(released);
-        up.args(["playground", "up", "--base-port", "0", "--dir"]).arg(&options.dir);
+        up.args(["playground", "up", "--base-port", &options.base_port.unwrap().to_string(), "--dir"])
+            .arg(&options.dir);
         if let Some(pg_bin) = &options.pg_bin {
             up.arg("--pg-bin").arg(pg_bin);
         }
@@ -229,6 +233,7 @@ fn build(release: &Release, source: &Path, shared: &Path) {
     cargo
         .args(["build", "--quiet", "--bin", "tanist", "--package", release.package, "--package", "xtask"])
         .current_dir(source);
+    cargo.args(["--config", concat!(env!("CARGO_MANIFEST_DIR"), "/../../.cargo/test-build.toml")]);
     for setting in ["debug=false", "package.redb.opt-level=1", "package.redb.debug-assertions=false"] {
         cargo.arg("--config").arg(format!("profile.dev.{setting}"));
     }

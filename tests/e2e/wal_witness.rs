@@ -35,6 +35,7 @@ fn wal_witness_keeps_writes_available_without_a_standby() {
         assert_eq!(cluster.term().await, term, "unexpected election");
         cluster.stage.start(&standby).unwrap();
         cluster.whole().await;
+        cluster.full_load().await;
         fault::kill_node(&cluster.stage, &leader);
         cluster.next_term(term).await;
         cluster.wait_until("the witness alone", witness_is_only_sync_standby).await;
@@ -51,6 +52,7 @@ fn lagging_standby_fetches_wal_from_the_witness_and_is_promoted() {
     run_test(async {
         let cluster = begin("wal-ahead", |o| o.isolate = true).await;
         let (leader, standby, term) = (cluster.leader().await, cluster.standby().await, cluster.term().await);
+        cluster.full_load().await;
         fault::cut(&cluster.stage, &standby).unwrap();
         // From here on, only the primary and the witness have the acknowledged commits.
         cluster.wait_until("the witness alone", witness_is_only_sync_standby).await;
@@ -77,6 +79,7 @@ fn wiped_wal_witness_leaves_and_rejoins_the_synchronous_set() {
     run_test(async {
         let cluster = begin("wal-lost", |_| {}).await;
         let (witness, term) = (witness(&cluster), cluster.term().await);
+        cluster.full_load().await;
         fault::kill_node(&cluster.stage, &witness);
         cluster.writes_flow().await;
         std::fs::remove_dir_all(cluster.stage.plan.node_dir(&witness).join("wal")).unwrap();

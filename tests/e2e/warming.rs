@@ -61,6 +61,7 @@ fn switchover_target_has_the_pages_that_the_primary_was_reading() {
             let objects = run(&primary, OBJECTS);
             let scans = format!("SELECT seq_scan FROM pg_stat_user_tables WHERE relid = '{HOT}'::regclass");
             let scanned = run(target, &scans);
+            cluster.full_load().await;
             tanist(&cluster, &["switchover", "--to", target.name.as_str()]);
             // A session reports its scans at the latest when it ends.
             wait_until(|| run(target, LOADERS).is_empty(), "the end of the loading session").await;
@@ -143,6 +144,7 @@ fn warm_target_reads_no_table_files_and_writes_its_dirty_buffers_before_the_swit
         let log = cluster.stage.plan.node_dir(&target).join("log/postgres.log");
         let logged = std::fs::read_to_string(&log).unwrap().len();
 
+        cluster.full_load().await;
         tanist(&cluster, &["switchover", "--to", target.name.as_str()]);
         assert_eq!(resident_percent(&cluster, &target, HOT), 0);
         let log = std::fs::read_to_string(&log).unwrap().split_off(logged);

@@ -142,6 +142,7 @@ fn a_failed_wal_volume_disqualifies_a_standby_and_ends_the_term_of_a_primary() {
         wait_until(|| try_tanist(&cluster, &switchover).is_ok(), "the switchover").await;
         cluster.whole().await;
 
+        cluster.full_load().await;
         let (term, hung) = (cluster.term().await, disk.hang().unwrap());
         cluster.next_term(term).await;
         cluster.wait_until("the cause", |s| reports(s, "TAN0681", "pg_wal does not complete writes")).await;

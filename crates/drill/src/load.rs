@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use checker::{CommitOutcome, History, Operation};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
@@ -21,9 +22,19 @@ pub const PAUSE: Duration = Duration::from_millis(2);
 /// The timeout of an insert, after which its outcome is recorded as unknown.
 pub const INSERT_LIMIT: Duration = Duration::from_secs(30);
 pub const CLIENTS: u32 = 4;
+const SLOW_PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pace {
+    /// Each client pauses as its options say.
+    Full,
+    /// Each client writes about five rows a second.
+    Slow,
+}
 
 pub struct WriteLoad {
     stop: Arc<AtomicBool>,
+    pace: watch::Sender<Pace>,
     ledger: Arc<Mutex<Vec<Operation>>>,
     /// Each writer, and how long `finish` waits for it.
     tasks: Vec<(JoinHandle<()>, Duration)>,
@@ -47,13 +58,26 @@ impl WriteLoad {
         let server = ConnectTarget::new(url)?;
         let (stop, ledger, began) =
             (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())), Instant::now());
+        let pace = watch::Sender::new(Pace::Full);
         let tasks = clients.iter().map(|options| {
             let (options, server) = (*options, server.clone());
-            let writer = Writer { options, server, stop: stop.clone(), ledger: ledger.clone(), began };
+            let writer = Writer {
+                options,
+                server,
+                stop: stop.clone(),
+                pace: pace.subscribe(),
+                ledger: ledger.clone(),
+                began,
+            };
             (tokio::spawn(writer.run()), options.limit.max(INSERT_LIMIT))
         });
         let tasks = tasks.collect();
-        Ok(Self { stop, ledger, tasks, began })
+        Ok(Self { stop, pace, ledger, tasks, began })
+    }
+
+    /// Changes the pace at once, and returns the previous one.
+    pub fn set_pace(&self, pace: Pace) -> Pace {
+        self.pace.send_replace(pace)
     }
 
     /// The start of the load. Times in the history are relative to it.
@@ -78,6 +102,7 @@ impl WriteLoad {
     /// Stops the writers and returns the history of their writes.
     pub async fn finish(self) -> History {
         self.stop.store(true, Ordering::Relaxed);
+        self.set_pace(Pace::Full);
         for (task, limit) in self.tasks {
             // A hung writer is abandoned. Its completed writes are already in the ledger.
             let _ = tokio::time::timeout(limit, task).await;
@@ -100,15 +125,17 @@ struct Writer {
     options: WriterOptions,
     server: ConnectTarget,
     stop: Arc<AtomicBool>,
+    pace: watch::Receiver<Pace>,
     ledger: Arc<Mutex<Vec<Operation>>>,
     began: Instant,
 }
 
 impl Writer {
-    async fn run(self) {
+    async fn run(mut self) {
         let mut seq = 0;
         let mut connection: Option<Client> = None;
         while !self.stop.load(Ordering::Relaxed) {
+            let _ = tokio::time::timeout(SLOW_PAUSE, self.pace.wait_for(|pace| *pace == Pace::Full)).await;
             let Some(client) = &connection else {
                 connection = self.server.connect().await;
                 if connection.is_none() {

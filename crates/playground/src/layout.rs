@@ -223,7 +223,7 @@ pub(crate) fn ports(base: Option<u16>, i: u16) -> std::io::Result<(u16, u16, u16
 const FREE_PORTS: std::ops::Range<u16> = 20_000..32_000;
 
 /// Finds a port that is currently free and that this process has not returned recently.
-pub fn free_port() -> std::io::Result<u16> {
+fn free_port() -> std::io::Result<u16> {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let span = u32::from(FREE_PORTS.end - FREE_PORTS.start);
     let first = std::process::id().wrapping_mul(97) % span;

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
-use playground::layout::free_port;
+use test_support::free_port;
 
 use super::commands::{assert_fails, create_certificate, limited, stdout, write_private};
 use super::host::Host;
@@ -30,7 +30,7 @@ fn soak_an_encrypted_backup_is_restored_from_azure() {
     let modules = stdout(&mut Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tools/azurite")));
     run_test(async {
         let (cluster, local) = quiet_cluster("azure").await;
-        let (dir, port) = (cluster.stage.plan.dir.join("azurite"), free_port().unwrap());
+        let (dir, port) = (cluster.stage.plan.dir.join("azurite"), free_port());
         fs::create_dir(&dir).unwrap();
         create_certificate(&dir);
         let options = format!(

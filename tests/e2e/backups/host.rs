@@ -7,8 +7,9 @@ use std::process::{Child, Command};
 use api::Status;
 use host_config::HostConfig;
 use nix::sys::signal::Signal;
-use playground::layout::{Plan, free_port};
+use playground::layout::Plan;
 use playground::processes::send;
+use test_support::free_port;
 
 use super::commands::{assert_fails, json, limited, paused_psql, psql, stdout};
 use super::repository::Repository;
@@ -39,7 +40,7 @@ impl<'a> Host<'a> {
     pub fn new(plan: &'a Plan, name: &str) -> Self {
         let dir = plan.dir.join(name);
         fs::create_dir(&dir).unwrap();
-        Self { plan, dir, ports: [(); 3].map(|()| free_port().unwrap()), guard: None }
+        Self { plan, dir, ports: [(); 3].map(|()| free_port()), guard: None }
     }
 
     pub fn data_dir(&self) -> PathBuf {

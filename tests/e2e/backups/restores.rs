@@ -62,8 +62,36 @@ impl Moment {
 fn point_in_time_restores_are_exact_across_three_failovers() {
     run_test(async {
         let mut cluster = TestCluster::begin("pitr", 3).await;
+        cluster.full_load().await;
         let repository = Repository::directory(&cluster.stage.plan, "repository");
         restore_five_moments(&mut cluster, &repository).await;
+    });
+}
+
+#[test]
+fn backup_and_wal_are_restored_from_s3_and_leak_no_key() {
+    let Some(program) = S3Server::program() else { return };
+    run_test(async {
+        let mut cluster = TestCluster::begin("s3", 1).await;
+        let dir = cluster.stage.plan.dir.clone();
+        let server = S3Server::start(&program, &dir).await;
+        let test = Box::pin(async {
+            let repository = server.repository(SECRET);
+            source::enable(&cluster, &repository, &MANUAL).await;
+            let label = source::backup(&cluster, &["now"]).await;
+            let moment = after_backup(&cluster, Some(&label)).await;
+            cluster.writes_flow().await;
+            let history = cluster.load.take().unwrap().finish().await;
+            let kept = rows(&source::sql(&cluster, &cluster.leader().await, LEDGER));
+            source::wait_until_continuous(&cluster).await;
+            cluster.stage.stop_all();
+
+            let mut host = Host::new(&cluster.stage.plan, "copy");
+            json(host.restore(&repository, &moment.time, &[]));
+            host.start().await;
+            moment.assert_exact(&rows(&host.sql(LEDGER)), &kept, &history);
+        });
+        assert_keeps_the_secret(&dir, test).await;
     });
 }
 
@@ -72,6 +100,7 @@ fn soak_point_in_time_restores_from_s3_are_exact_and_leak_no_key() {
     let Some(program) = S3Server::program() else { return };
     run_test(async {
         let mut cluster = TestCluster::begin("pitr-s3", 3).await;
+        cluster.full_load().await;
         let dir = cluster.stage.plan.dir.clone();
         let server = S3Server::start(&program, &dir).await;
         let test = Box::pin(async {

@@ -8,8 +8,8 @@ use std::process::{Child, Command};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use playground::layout::free_port;
 use serde_json::json;
+use test_support::free_port;
 
 use super::commands::{SECRET, create_certificate, limited, stdout, write_private};
 use super::repository::Repository;
@@ -67,7 +67,7 @@ impl S3Server {
             .stdout(log.try_clone().unwrap())
             .stderr(log);
         let ports = SERVICES.map(|service| {
-            let (http, grpc) = (free_port().unwrap(), free_port().unwrap());
+            let (http, grpc) = (free_port(), free_port());
             weed.args([format!("-{service}.port={http}"), format!("-{service}.port.grpc={grpc}")]);
             (http, grpc)
         });

@@ -33,7 +33,7 @@ impl Company {
         {
             tanist(&cluster, &["settings", "hba", "add", rule]);
         }
-        let [write, read] = [(); 2].map(|()| playground::layout::free_port().unwrap());
+        let [write, read] = [(); 2].map(|()| test_support::free_port());
         let company = Self {
             cluster,
             ca: plan.dir.join("company"),

@@ -38,7 +38,7 @@ impl Drop for Directory {
 
 impl Directory {
     fn start() -> Self {
-        let (dir, port) = (tempfile::tempdir().unwrap(), playground::layout::free_port().unwrap());
+        let (dir, port) = (tempfile::tempdir().unwrap(), test_support::free_port());
         let mut command = Command::new("../handbook/directory");
         Self {
             process: command.arg(dir.path()).arg(format!("ldap://127.0.0.1:{port}")).spawn().unwrap(),
