@@ -31,12 +31,15 @@ def main():
     options.add_argument("names", nargs="*")
     options.add_argument("--binary", type=Path, default=CHECKOUT / "target/debug/tanist")
     options.add_argument("--soak", action="store_true", help="the long stories instead of the others")
+    options.add_argument("--names", dest="only_names", action="store_true", help="print their names instead")
     args = options.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     usual = verbs.STORIES + moto_verbs.STORIES + failovers.STORIES
     stories = failovers.LONG_STORIES if args.soak else usual
     if args.names:
         stories = [story for name in args.names for story in usual + failovers.LONG_STORIES if name in story.__name__]
+    if args.only_names:
+        return print(*(story.__name__ for story in stories), sep="\n")
     passed = sum(passes(story, args.binary.resolve()) for story in stories)
     is_good = 0 < passed == len(stories)
     print(f"test result: {'ok' if is_good else 'FAILED'}. {passed} passed; {len(stories) - passed} failed; 0 ignored")

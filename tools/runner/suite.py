@@ -1,0 +1,136 @@
+"""The jobs of each step."""
+
+import functools
+import json
+import os
+import shlex
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+
+from jobs import Job, Priority
+
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", "target"))
+WRAPPER = "tools/rustc-optimize" if os.environ.get("OPTIMIZE") == "1" else "tools/rustc-lint-aws"
+# One set of packages, so that every dependency is compiled once.
+PACKAGES = (
+    "--locked --workspace --exclude sim --exclude model --features tanist/aws --config .cargo/test-build.toml"
+    f""" --config 'build.rustc-workspace-wrapper="{WRAPPER}"'"""
+)
+BUILD = f"cargo build --all-targets {PACKAGES}"
+# Built separately: they need optimization, and turn on the deliberate faults of `cluster`.
+SIMULATOR_TESTS = "cargo test --locked --profile sim --package sim --package model --no-fail-fast"
+BUILDS_RELEASES = "upgrade::each_release_builds_and_runs"
+
+
+def shell(step: str, name: str, command: str, priority: Priority = Priority.NORMAL) -> Job:
+    return Job(step, name, ["bash", "-euc", command], priority)
+
+
+def lines_of(command: list[str]) -> list[str]:
+    lines = subprocess.check_output(command, text=True).splitlines()
+    if not lines:
+        raise SystemExit(f"tanist: '{shlex.join(command)}' listed nothing")
+    return lines
+
+
+@functools.cache
+def programs() -> dict[str, Job]:
+    """The compiled test programs, with names such as `proxy/lib` and `proxy/differential`."""
+    found = {}
+    for line in lines_of(shlex.split(f"{BUILD} --quiet --message-format=json")):
+        message = json.loads(line)
+        if message.get("executable") and message["profile"]["test"]:
+            directory = Path(message["manifest_path"]).parent
+            target = message["target"]
+            name = f"{directory.name}/{'lib' if target['kind'] == ['lib'] else target['name']}"
+            assert name not in found, name
+            found[name] = Job("tests", name, [message["executable"]], directory=directory)
+    return found
+
+
+def end_to_end(step: str, is_wanted: Callable[[str], bool]) -> list[Job]:
+    program = programs()["e2e/e2e"]
+    jobs = []
+    # The tests of majors.rs and those named soak_* belong to `make soak`.
+    for line in lines_of([*program.command, "--list", "--format=terse", "--skip=majors::", "--skip=::soak_"]):
+        name = line.removesuffix(": test")
+        if is_wanted(name):
+            jobs.append(Job(step, name, [*program.command, "--exact", name], directory=program.directory))
+    return jobs
+
+
+def style() -> list[Job]:
+    return [
+        shell("style", "format", "cargo fmt --all --check"),
+        shell("style", "tidy", "cargo xtask tidy"),
+        shell("style", "script linters", "tools/lint"),
+    ]
+
+
+def build() -> list[Job]:
+    return [shell("build", "build", BUILD)]
+
+
+def releases() -> list[Job]:
+    return end_to_end("releases", lambda name: name == BUILDS_RELEASES)
+
+
+def crate_tests() -> list[Job]:
+    doctests = shell("tests", "doctests", f"cargo test {PACKAGES} --doc --no-fail-fast", Priority.IDLE)
+    return [doctests, *(job for name, job in programs().items() if name != "e2e/e2e")]
+
+
+def differential() -> list[Job]:
+    """The step "tests" runs the same comparison on the installed PostgreSQL."""
+    program = programs()["proxy/differential"]
+    script = 'bin=$(../../tools/postgresql 18) && TANIST_DIFFERENTIAL_BIN=$bin exec "$0"'
+    command = ["bash", "-c", script, *program.command]
+    return [Job("differential", "proxy/differential on 18", command, directory=program.directory)]
+
+
+def simulations() -> list[Job]:
+    # `cargo run` would compile the simulator again with other features.
+    run = f"{SIMULATOR_TESTS} --quiet --no-run; {shlex.quote(str(TARGET))}/sim/sim --scenarios scenarios"
+    reached = "--reached testing/sim/tests/reached"
+    return [
+        shell("simulations", "simulations", f"{run} --seeds 1..5001 {reached}.txt", Priority.IDLE),
+        shell("simulations", "proxy simulations", f"{run} --front --seeds 1..301 {reached}-front.txt", Priority.IDLE),
+    ]
+
+
+def listed_by(tool: str) -> list[Job]:
+    listing = [f"tools/{tool}", "--names"]
+    try:
+        return [Job(tool, f"{tool}/{name}", [f"tools/{tool}", name]) for name in lines_of(listing)]
+    except subprocess.CalledProcessError:
+        return [shell(tool, shlex.join(listing), f"{shlex.join(listing)}; exit 1")]
+
+
+def scripts(step: str, *paths: str | Path) -> list[Job]:
+    return [Job(step, str(path), [str(path)]) for path in paths]
+
+
+CLIPPY = "cargo clippy --locked --quiet --workspace --all-targets -- -D warnings"
+# With --examples, the dependencies have the same features as for clippy, and are not checked again.
+RUSTDOC = "RUSTDOCFLAGS='-D warnings' cargo doc --locked --quiet --workspace --no-deps --lib --bins --examples"
+
+# The steps that share the queue. Idle jobs start in this order.
+STEPS: dict[str, Callable[[], list[Job]]] = {
+    "lint": lambda: [shell("lint", "clippy", CLIPPY, Priority.IDLE)],
+    "simulator": lambda: [shell("simulator", "simulator", SIMULATOR_TESTS, Priority.IDLE)],
+    "rustdoc": lambda: [shell("rustdoc", "rustdoc", RUSTDOC, Priority.IDLE)],
+    "tests": crate_tests,
+    "simulations": simulations,
+    "failover": lambda: end_to_end("failover", lambda name: name.startswith("failover::")),
+    "upgrade": lambda: end_to_end("upgrade", lambda name: name.startswith("upgrade::") and name != BUILDS_RELEASES),
+    "e2e": lambda: end_to_end("e2e", lambda name: not name.startswith(("failover::", "upgrade::"))),
+    "differential": differential,
+    "drivers": lambda: scripts("drivers", "tools/drivers", "tools/patroni-api"),
+    "rds": lambda: listed_by("rds"),
+    "dashboard": lambda: scripts("dashboard", "tools/dashboard"),
+    "handbook": lambda: listed_by("handbook"),
+    "tools": lambda: scripts("tools", "tools/chart", *sorted(Path("tests/tools").iterdir())),
+}
+CORE = ["simulator", "tests", "failover"]
+WITHOUT_BUILD = {"lint", "simulator", "rustdoc", "simulations"}
