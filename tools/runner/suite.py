@@ -49,15 +49,27 @@ def programs() -> dict[str, Job]:
     return found
 
 
+def tests_of(program: Job, *filters: str) -> list[str]:
+    return [line.removesuffix(": test") for line in lines_of([*program.command, "--list", "--format=terse", *filters])]
+
+
 def end_to_end(step: str, is_wanted: Callable[[str], bool]) -> list[Job]:
     program = programs()["e2e/e2e"]
     jobs = []
     # The tests of majors.rs and those named soak_* belong to `make soak`.
-    for line in lines_of([*program.command, "--list", "--format=terse", "--skip=majors::", "--skip=::soak_"]):
-        name = line.removesuffix(": test")
+    for name in tests_of(program, "--skip=majors::", "--skip=::soak_"):
         if is_wanted(name):
             jobs.append(Job(step, name, [*program.command, "--exact", name], directory=program.directory))
     return jobs
+
+
+def by_module(program: Job) -> list[Job]:
+    jobs: dict[str, Job] = {}
+    for test in tests_of(program):
+        name = f"{program.name} {test.partition('::')[0]}"
+        job = jobs.setdefault(name, Job(program.step, name, [*program.command, "--exact"], directory=program.directory))
+        job.command.append(test)
+    return list(jobs.values())
 
 
 def style() -> list[Job]:
@@ -77,8 +89,14 @@ def releases() -> list[Job]:
 
 
 def crate_tests() -> list[Job]:
-    doctests = shell("tests", "doctests", f"cargo test {PACKAGES} --doc --no-fail-fast", Priority.IDLE)
-    return [doctests, *(job for name, job in programs().items() if name != "e2e/e2e")]
+    jobs = [shell("tests", "doctests", f"cargo test {PACKAGES} --doc --no-fail-fast", Priority.IDLE)]
+    for name, program in programs().items():
+        if name == "proxy/proxy":
+            # Each test's proxy runs until its process ends, and a hundred of them starve the last tests.
+            jobs += by_module(program)
+        elif name != "e2e/e2e":
+            jobs.append(program)
+    return jobs
 
 
 def differential() -> list[Job]:
