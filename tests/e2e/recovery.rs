@@ -88,9 +88,9 @@ async fn wait_until_replay_has_crawled(cluster: &TestCluster, seconds: u64) {
 fn slow_wal_replay_is_not_interrupted_while_it_progresses() {
     run_test(async {
         let cluster = TestCluster::begin("long-recovery", 3).await;
-        cluster.full_load().await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         session(&cluster, &leader, "CREATE TABLE big AS SELECT generate_series(1, 2000000)").await;
+        cluster.full_load().await;
         lose_power(&cluster);
         wait_until_replay_has_crawled(&cluster, 9).await;
         cluster.next_term(term).await;

@@ -62,7 +62,6 @@ impl Moment {
 fn point_in_time_restores_are_exact_across_three_failovers() {
     run_test(async {
         let mut cluster = TestCluster::begin("pitr", 3).await;
-        cluster.full_load().await;
         let repository = Repository::directory(&cluster.stage.plan, "repository");
         restore_five_moments(&mut cluster, &repository).await;
     });
@@ -100,7 +99,6 @@ fn soak_point_in_time_restores_from_s3_are_exact_and_leak_no_key() {
     let Some(program) = S3Server::program() else { return };
     run_test(async {
         let mut cluster = TestCluster::begin("pitr-s3", 3).await;
-        cluster.full_load().await;
         let dir = cluster.stage.plan.dir.clone();
         let server = S3Server::start(&program, &dir).await;
         let test = Box::pin(async {
@@ -147,7 +145,7 @@ async fn restore_five_moments(cluster: &mut TestCluster, repository: &Repository
 /// target must replay WAL across three failovers.
 async fn fail_over_three_times(cluster: &TestCluster) -> ([Moment; 5], String) {
     let first = after_backup(cluster, None).await;
-    cluster.writes_flow().await;
+    cluster.full_load().await;
 
     let (primary, term) = (cluster.leader().await, cluster.term().await);
     fault::kill_node(&cluster.stage, &primary);
