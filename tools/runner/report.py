@@ -20,10 +20,16 @@ def print_summary(results: list[Result], seconds: float) -> None:
     print_steps(results, seconds)
     for result in results:
         if not result.passed:
-            print(f"\n== FAILED: {result.job.name}")
-            for line in result.output.splitlines()[-REPEATED_LINES:]:
-                print(line[:500])
+            print_failure(result)
     print_counts(results)
+
+
+def print_failure(result: Result) -> None:
+    """Repeats the messages of failed Rust tests, or else the end of the output."""
+    panics = re.findall(r"^thread '.* panicked at (?:.*\n){1,6}", result.output, re.MULTILINE)
+    print(f"\n== FAILED: {result.job.name}")
+    for line in ("".join(panics) or result.output).splitlines()[-REPEATED_LINES:]:
+        print(line[:500])
 
 
 def print_slowest(tests: list[Result]) -> None:
