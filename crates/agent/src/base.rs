@@ -3,6 +3,7 @@
 pub(crate) mod build;
 pub(crate) mod clock;
 pub(crate) mod cluster_view;
+pub(crate) mod context;
 pub(crate) mod digest;
 pub(crate) mod durable_state;
 pub(crate) mod error;

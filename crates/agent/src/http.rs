@@ -71,8 +71,13 @@ pub(crate) async fn serve(
     peers: Peers,
 ) -> Result<(), StartError> {
     let api = ApiState {
-        guard: dispatcher.local.site().guard.clone(),
-        stats: Arc::new(StatsCollector::new(config, dispatcher.local.clone(), shared.clone(), store.clone())),
+        guard: dispatcher.context.local.site().guard.clone(),
+        stats: Arc::new(StatsCollector::new(
+            config,
+            dispatcher.context.local.clone(),
+            shared.clone(),
+            store.clone(),
+        )),
         began: Instant::now(),
         credentials: ApiCredentials::load(peers.identity().clone(), config.api.clone()),
         config: Arc::new(config.clone()),

@@ -19,27 +19,29 @@
 //! |---|---|
 //! | `start` | wiring |
 //! | `run`, `http` | the main loop; `/v1`, Patroni's API and the dashboard |
-//! | `operations` | rotations; the background work of major upgrades and restores in place |
+//! | `rotations` | rotations of certificates and passwords |
 //! | `dispatch`, `setup` | answers to other agents; init, join, adopt and release of a host |
 //! | `actions`, `membership` | the controller's actions; joining and leaving the cluster |
 //! | `security`, `standby_cluster` | certificates and secrets; the link to a source cluster |
+//! | `cutovers` | the background work of major upgrades and restores in place |
 //! | `backups` | archiving, backups and restore tests |
 //! | `telemetry`, `wal_witness` | metrics and traces; the WAL that a witness keeps |
 //! | `rpc`, `wal_transfer` | calls to other agents; WAL from other agents |
 //! | `monitor`, `settings`, `rds_observer` | probes; applying settings; observing RDS |
 //! | `secret_rotation` | what each member knows during a password rotation |
-//! | `base` | paths, clocks, durable state, the snapshot |
+//! | `base` | paths, clocks, durable state, the snapshot, the `AgentContext` |
 #![forbid(unsafe_code)]
 
 mod actions;
 mod backups;
 mod base;
+mod cutovers;
 mod dispatch;
 mod http;
 mod membership;
 mod monitor;
-mod operations;
 mod rds_observer;
+mod rotations;
 mod rpc;
 mod run;
 mod secret_rotation;

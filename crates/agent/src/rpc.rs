@@ -19,6 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::base::context::AgentContext;
 use crate::secret_rotation::state::{KnownSecrets, SecretSet, SecretsState, SetDigest};
 
 /// The timeout for a call that runs programs or removes many files. The transport allows a minute.
@@ -251,6 +252,18 @@ pub async fn call_agent<T: DeserializeOwned>(
     let body = serde_json::to_vec(call).map_err(|e| e.to_string())?;
     let (_, answer) = peers.call(address, Bytes::from(body)).await.map_err(|e| e.to_string())?;
     read_answer(&answer)
+}
+
+/// Calls the agent of the member `node`, which is not this one.
+pub(crate) async fn call_other_member<T: DeserializeOwned>(
+    context: &AgentContext,
+    node: &NodeId,
+    call: &PeerCall,
+    limit: Duration,
+) -> Result<T, String> {
+    let state = context.store.state();
+    let member = state.members.get(node).ok_or("no longer a cluster member")?;
+    call_agent_within(&context.peers, &member.addresses.peers, call, limit).await
 }
 
 /// As [`call_agent`], for a call that may take up to `limit`.

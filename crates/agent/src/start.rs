@@ -12,7 +12,6 @@ use host_config::HostConfig;
 use peers::{Identity, Peers, Subscribers};
 use postgres::config::{ServerConfig, Transport};
 use postgres::{Keyring, LocalServer, Programs, SelectedPrograms, ServerEnvironment};
-use store::Store;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -25,12 +24,14 @@ use crate::actions::{archive, background_warming, slot_copies};
 use crate::backups::service::BackupService;
 use crate::base::build;
 use crate::base::cluster_view::ClusterView;
+use crate::base::context::AgentContext;
 use crate::base::durable_state::DurableState;
 use crate::base::error::StartError;
 use crate::base::member_lock::MemberLock;
 use crate::base::paths::{guard_socket, owner, server_dir, wal_dir};
 use crate::base::random::random_number;
 use crate::base::snapshot::SharedSnapshot;
+use crate::cutovers::{self, service::CutoverService};
 use crate::dispatch::calls::Dispatcher;
 use crate::dispatch::{listener, relay};
 use crate::membership::follow::follow_members;
@@ -38,7 +39,7 @@ use crate::membership::startup::{leave_cluster, open_or_join};
 use crate::membership::{admit, bootstrap, first_commit, removal};
 use crate::monitor::disk_watch::DiskWatch;
 use crate::monitor::{checkup, overrides, primary_probe, probes, stamp};
-use crate::operations::{coordinator, cutover};
+use crate::rotations::coordinator;
 use crate::run::{Agent, Channels};
 use crate::security::certificates::{CertificateManager, ROTATION_LIMIT};
 use crate::security::secrets::{SecretManager, SecretStore};
@@ -91,14 +92,21 @@ pub async fn run(
     shared.set_subscribers(subscribers.clone());
     let (store, inbox, durable_state) = open_or_join(&config, &peers, &local.site().guard).await?;
     let view = ClusterView::new(config.name.clone());
-    let (keys, known) = ((identity, secret_store), (&store, &shared));
-    let dispatcher = dispatcher(&config, keys, &local, &peers, known, &runtime, check_proxy);
-    spawn_sync_tasks(&dispatcher, &store);
+    let context = AgentContext {
+        config: config.clone(),
+        store: store.clone(),
+        local: local.clone(),
+        peers: peers.clone(),
+        shared: shared.clone(),
+        runtime: runtime.clone(),
+    };
+    let dispatcher = dispatcher(Arc::new(context), identity, secret_store, check_proxy);
+    spawn_sync_tasks(&dispatcher);
     runtime.spawn(dispatcher.standby.clone().watch(store.clone(), events_tx.clone()));
     stamp::watch(&config, &local, (&store, &shared), &events_tx, &runtime);
     let (known, asked) = ((store.clone(), shared.clone()), dispatcher.clone());
     tokio::spawn(listener::serve_peers(incoming, inbox, known, config.clone(), asked, events_tx.clone()));
-    spawn_membership_tasks(&dispatcher, &store);
+    spawn_membership_tasks(&dispatcher.context);
     let [probe_local, read, probe_primary] = std::array::from_fn(|_| Arc::new(Notify::new()));
     let guard = local.site().guard.clone();
     let handler = ShutdownHandler::new(&config.name, &guard, &store, &peers, &shared);
@@ -129,6 +137,7 @@ pub async fn run(
         view,
         events: events_tx,
         runtime,
+        cutover_turn: Arc::default(),
     };
     let agent = Agent::new(Controller::new(facts(&config, &context.durable_state)), context);
     let mut state = store.watch();
@@ -150,15 +159,12 @@ fn facts(config: &HostConfig, durable_state: &DurableState) -> LocalState {
 }
 
 fn dispatcher(
-    config: &HostConfig,
-    (identity, secret_store): (Identity, Arc<SecretStore>),
-    local: &Arc<LocalServer>,
-    peers: &Peers,
-    (store, shared): (&Store, &Arc<SharedSnapshot>),
-    runtime: &Handle,
+    context: Arc<AgentContext>,
+    identity: Identity,
+    secret_store: Arc<SecretStore>,
     check_proxy: ProxySettingsCheck,
 ) -> Dispatcher {
-    let (config, local, peers, shared) = (config.clone(), local.clone(), peers.clone(), shared.clone());
+    let AgentContext { config, store, local, peers, shared, .. } = &*context;
     let secrets = SecretManager {
         secret_store,
         local: local.clone(),
@@ -180,35 +186,39 @@ fn dispatcher(
         shared.clone(),
         store.clone(),
     ));
-    let (turn, rotation) = (tokio::sync::Mutex::default(), MemberLock::new(ROTATION_LIMIT));
-    let certificates =
-        CertificateManager { config, identity, peers, local: local.clone(), shared, turn, rotation };
-    let (certificates, secrets) = (Arc::new(certificates), Arc::new(secrets));
+    let certificates = CertificateManager {
+        config: config.clone(),
+        identity,
+        peers: peers.clone(),
+        local: local.clone(),
+        shared: shared.clone(),
+        turn: tokio::sync::Mutex::default(),
+        rotation: MemberLock::new(ROTATION_LIMIT),
+    };
     Dispatcher {
-        store: store.clone(),
-        local,
-        certificates,
-        secrets,
+        cutovers: Arc::new(CutoverService::new(context.clone(), backups.clone())),
+        context,
+        certificates: Arc::new(certificates),
+        secrets: Arc::new(secrets),
         standby,
         backups,
-        runtime: runtime.clone(),
         check_proxy,
-        answer_cutover: cutover::answer,
+        in_step: Arc::default(),
+        coordinating: Arc::default(),
     }
 }
 
 /// Starts the tasks that keep certificates, passwords, settings, slots and backups up to date.
-fn spawn_sync_tasks(dispatcher: &Dispatcher, store: &Store) {
-    let Dispatcher { local, certificates, secrets, runtime, .. } = dispatcher;
-    let CertificateManager { config, peers, shared, .. } = &**certificates;
-    runtime.spawn(certificates.clone().keep());
-    runtime.spawn(secrets.clone().keep());
+fn spawn_sync_tasks(dispatcher: &Dispatcher) {
+    let AgentContext { config, store, local, peers, shared, runtime } = &*dispatcher.context;
+    runtime.spawn(dispatcher.certificates.clone().keep());
+    runtime.spawn(dispatcher.secrets.clone().keep());
     runtime.spawn(coordinator::run(dispatcher.clone()));
     if config.kind == Kind::Data {
         let me = &config.name;
         runtime.spawn(settings::keep_applied(local.clone(), shared.clone(), store.clone(), me.clone()));
         runtime.spawn(backups::start(dispatcher.backups.clone()));
-        runtime.spawn(cutover::run(dispatcher.clone()));
+        runtime.spawn(cutovers::jobs::run(dispatcher.cutovers.clone()));
         runtime.spawn(relay::start(config.clone(), peers.clone(), store.clone()));
         runtime.spawn(proxy::keep_file_current(config.clone(), store.clone()));
         runtime.spawn(slot_copies::synchronize(local.clone(), peers.clone(), shared.clone(), me.clone()));
@@ -217,9 +227,8 @@ fn spawn_sync_tasks(dispatcher: &Dispatcher, store: &Store) {
 }
 
 /// Starts the tasks that admit hosts, follow the membership, observe RDS and export incidents and traces.
-fn spawn_membership_tasks(dispatcher: &Dispatcher, store: &Store) {
-    let Dispatcher { local, certificates, runtime, .. } = dispatcher;
-    let CertificateManager { config, peers, shared, .. } = &**certificates;
+fn spawn_membership_tasks(context: &AgentContext) {
+    let AgentContext { config, store, local, peers, shared, runtime } = context;
     declared::forget_pledge(config, runtime);
     runtime.spawn(declared::objection::run(config.clone(), shared.clone()));
     first_commit::hold(config, local.clone(), store, runtime);

@@ -8,7 +8,7 @@ use api::routes::{
 };
 use cluster::command::{Kind, Member, MemberState};
 use cluster::epoch::{Cutover, CutoverPlan, Epoch, Purpose, ShutdownPoint};
-use cluster::operation::{Operation, OperationKind, Step};
+use cluster::operation::{CutoverStep, Operation, OperationKind, Step};
 use cluster::report::{LeaderReport, Report, ServerReport, ServerState};
 use cluster::state::{Election, Leadership, Phase, Switchover};
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Position, SyncRule, Term, Timeline};
@@ -282,7 +282,10 @@ fn standby_with_all_wal_serves_reads_while_the_primary_is_stopped_for_a_cutover(
         base: None,
         previous: None,
     }));
-    state.operations.insert(kind, Operation { step: Step::Stage, ..Operation::new(kind, 1, node("n1")) });
+    state.operations.insert(
+        kind,
+        Operation { step: Step::Cutover(CutoverStep::Stage), ..Operation::new(kind, 1, node("n1")) },
+    );
     let serves = |standby: &str, replay, term_seen| {
         let mut reports = leader_reports(|r| {
             (r.term_seen, r.promises.resigned) = (Term(term_seen), Term(3));

@@ -10,22 +10,19 @@ mod files;
 mod log;
 mod reset;
 
-use std::fs::{self, File};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use cluster::Lsn;
 use failover::backup::RestorePlan;
-use guard::{sys, tree};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
-use os::{RunAs, durable};
+use nix::sys::signal::Signal;
+use os::RunAs;
 use postgres::blocking::off_loop;
+use postgres::command::temporary_server::{Isolation, Lifetime, TemporaryServer};
 use postgres::command::watchdog::{STALL_LIMIT, Watchdog};
 use postgres::command::watched::progress;
 use postgres::sql::{self, SqlConnection};
 use postgres::{NodeDir, Programs, Secrets};
-use tokio::process::Child;
 use tokio::time::sleep;
 
 use crate::error::{Error, Result};
@@ -61,7 +58,7 @@ pub struct Reached {
 pub struct Recovery {
     files: Files,
     programs: Programs,
-    child: Option<(Child, Purpose)>,
+    server: TemporaryServer,
     prepared_transactions_max: u32,
 }
 
@@ -72,12 +69,9 @@ impl Recovery {
     /// `dir` holds the server's configuration and log, and must be outside `pgdata`. Both paths are absolute.
     #[must_use]
     pub fn new(dir: PathBuf, pgdata: PathBuf, programs: &Programs, run_as: RunAs) -> Self {
-        Self {
-            files: Files { dir, pgdata, run_as },
-            programs: programs.clone(),
-            child: None,
-            prepared_transactions_max: 0,
-        }
+        let files = Files { dir, pgdata, run_as };
+        let server = TemporaryServer::new(&files.pgdata, files.log(), run_as);
+        Self { files, programs: programs.clone(), server, prepared_transactions_max: 0 }
     }
 
     /// Writes the configuration, once after [`Pgbackrest::restore`]. Blocks on local files.
@@ -178,22 +172,13 @@ impl Recovery {
             Ok(files.reset_fetched_wal())
         })
         .await??;
-        let (files, path) = (&self.files, self.files.log());
+        let files = &self.files;
         let nice = if purpose == Purpose::Test { TEST_NICE } else { 0 };
         let mut command = process::background(&self.programs.path("postgres"), nice, files.run_as);
         files.make_sockets()?;
-        durable::replace(&path, b"", files.run_as)?;
-        let open = || files.run_as.with_file_permissions(|| File::options().append(true).open(&path));
-        let log = || open().map_err(os::Error::file("open", &path));
-        sys::new_session(&mut command)
-            .args(files.arguments(&mut self.prepared_transactions_max)?)
-            .stdout(log()?)
-            .stderr(log()?);
-        if purpose != Purpose::Pause {
-            sys::die_with_parent(&mut command, Signal::SIGQUIT);
-        }
-        let child = tokio::process::Command::from(command).spawn();
-        self.child = Some((child.map_err(|e| Error::Recovery(e.to_string()))?, purpose));
+        command.args(files.arguments(&mut self.prepared_transactions_max)?);
+        let lifetime = if purpose == Purpose::Pause { Lifetime::Detached } else { Lifetime::Owned };
+        self.server.start(command, Isolation::Passive { major: self.programs.version.major() }, lifetime)?;
         self.postmaster().ok_or_else(|| self.log().failure())
     }
 
@@ -257,12 +242,8 @@ impl Recovery {
 
     async fn shut_down(&mut self, signal: Signal) -> Result<()> {
         let Some(pid) = self.postmaster() else { return Ok(()) };
-        // Ignore errors, because the postmaster may have just exited.
-        let _ = kill(Pid::from_raw(pid), signal);
         while_advancing(pid, async {
-            while self.postmaster().is_some() {
-                sleep(POLL).await;
-            }
+            self.server.shut_down(signal).await;
             Ok(())
         })
         .await
@@ -270,27 +251,11 @@ impl Recovery {
 
     /// The running postmaster, which an earlier process may have started.
     pub(crate) fn postmaster(&mut self) -> Option<i32> {
-        if let Some((child, _)) = &mut self.child {
-            let _ = child.try_wait();
-            return child.id()?.try_into().ok();
-        }
-        let Files { pgdata, run_as, .. } = &self.files;
-        let pid = fs::read_to_string(pgdata.join("postmaster.pid")).ok()?.lines().next()?.parse().ok()?;
-        run_as.with_file_permissions(|| tree::pids(pgdata)).contains(&pid).then_some(pid)
+        self.server.postmaster()
     }
 
     fn log(&self) -> Log {
         Log::read(&self.files.log())
-    }
-}
-
-impl Drop for Recovery {
-    fn drop(&mut self) {
-        if self.child.as_ref().is_some_and(|(_, purpose)| *purpose != Purpose::Pause)
-            && let Some(pid) = self.postmaster()
-        {
-            let _ = kill(Pid::from_raw(pid), Signal::SIGQUIT);
-        }
     }
 }
 

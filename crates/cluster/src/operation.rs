@@ -78,11 +78,19 @@ impl OperationKind {
     }
 }
 
-/// The steps of a rotation in order, then from `Prepare` those of a cutover. In a rotation, every member completes a
-/// step before the next begins, so no member presents a credential that another one rejects.
+/// The stored step of an operation. Each engine works with its own type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[serde(untagged)]
+pub enum Step {
+    Rotation(RotationStep),
+    Cutover(CutoverStep),
+}
+
+/// The steps of a rotation, in order. Every member completes a step before the next begins, so no member presents a
+/// credential that another one rejects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[serde(rename_all = "kebab-case")]
-pub enum Step {
+pub enum RotationStep {
     #[display("distributing the new credentials")]
     Distribute,
     #[display("waiting for 'tanist certs rotate --finish'")]
@@ -94,6 +102,12 @@ pub enum Step {
     /// Follows `Distribute` if an operator cancels the rotation, or if its credentials were lost with the coordinator.
     #[display("withdrawing the new credentials")]
     RollBack,
+}
+
+/// The steps of a major upgrade or a restore in place, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[serde(rename_all = "kebab-case")]
+pub enum CutoverStep {
     #[display("preparing while the cluster serves")]
     Prepare,
     #[display("stopping the primary")]
@@ -147,7 +161,11 @@ impl Operation {
             kind,
             id,
             step_revision: id,
-            step: Step::Distribute,
+            step: if kind.is_cutover() {
+                Step::Cutover(CutoverStep::Prepare)
+            } else {
+                Step::Rotation(RotationStep::Distribute)
+            },
             fingerprint: String::new(),
             needs_confirmation: false,
             started_by,
@@ -155,6 +173,26 @@ impl Operation {
             outcome: None,
         }
     }
+
+    #[must_use]
+    pub fn rotation(&self) -> Option<Rotation> {
+        let Step::Rotation(step) = self.step else { return None };
+        Some(Rotation { kind: self.kind, step, needs_confirmation: self.needs_confirmation })
+    }
+
+    #[must_use]
+    pub fn cutover_step(&self) -> Option<CutoverStep> {
+        let Step::Cutover(step) = self.step else { return None };
+        Some(step)
+    }
+}
+
+/// The part of an [`Operation`] from which the coordinator of a rotation decides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rotation {
+    pub kind: OperationKind,
+    pub step: RotationStep,
+    pub needs_confirmation: bool,
 }
 
 /// The latest recorded operation of each kind.
@@ -177,7 +215,7 @@ pub enum OperationChange {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Update {
-    Advance(Step),
+    Advance(RotationStep),
     Error(String),
     Finish(Outcome),
 }

@@ -7,7 +7,7 @@ use cluster::epoch::{
     CutoverChange, CutoverPlan, CutoverUpdate, Purpose, RestorePlan, RevertUpdate, ShutdownPoint, UpgradePlan,
 };
 use cluster::lineage::Branch;
-use cluster::operation::{OperationChange, OperationKind, Outcome, Step};
+use cluster::operation::{CutoverStep, OperationChange, OperationKind, Outcome};
 use cluster::report::ServerReport;
 use cluster::state::{LEVEL, Phase};
 use cluster::{ClusterState, CommandRefusal, Durability, Lineage, Lsn, Position, SyncRule, Term, Timeline};
@@ -85,7 +85,7 @@ fn last_staged_directory_begins_an_epoch_that_cannot_be_canceled() {
     assert_eq!(s.members[&node("n3")].state, MemberState::Clone);
     assert!(matches!(ask(&s, "n1", CANCEL), Err(CommandRefusal::CannotCancel(_))));
     assert!(ask(&s, "n1", update(&s, CutoverUpdate::RollBack { why: String::new() })).is_err());
-    assert_eq!(must(&s, "n2", begin(&s, operator(None, &[]))).cutover_step(), Some(Step::Start));
+    assert_eq!(must(&s, "n2", begin(&s, operator(None, &[]))).cutover_step(), Some(CutoverStep::Start));
 }
 
 fn revert(s: &ClusterState, revert: RevertUpdate) -> Change {
@@ -121,7 +121,7 @@ fn epoch_stays_if_another_member_has_followed_or_a_participant_has_lost_its_disk
     let wipe = Change::Join { node: node("n1"), addresses: Default::default(), nonce: 99 };
     for next in [must(&s, "n3", set_state("n3", MemberState::Catchup, 2)), must(&s, "n1", wipe)] {
         let next = must(&next, "n2", retracted(&next, "n2"));
-        assert_eq!((next.cutover_step(), next.sysid), (Some(Step::Start), 8));
+        assert_eq!((next.cutover_step(), next.sysid), (Some(CutoverStep::Start), 8));
     }
 }
 

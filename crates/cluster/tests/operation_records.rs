@@ -4,7 +4,7 @@ mod common;
 
 use cluster::command::Change;
 use cluster::operation::OperationKind::{self, CaRotation, PasswordRotation, Switchover};
-use cluster::operation::{OPERATION_LEVEL, OperationChange, Outcome, Step, Update};
+use cluster::operation::{OPERATION_LEVEL, OperationChange, Outcome, RotationStep, Update};
 use common::{ask, code, must, three};
 
 fn start(kind: OperationKind) -> Change {
@@ -25,7 +25,7 @@ fn rotation_blocks_conflicting_rotations_and_can_be_canceled_only_before_activat
             CaRotation,
             OperationChange::Update {
                 step_revision: state.revision,
-                update: Update::Advance(Step::Activate),
+                update: Update::Advance(RotationStep::Activate),
             },
         )
     };

@@ -23,13 +23,14 @@ use core::time::Duration;
 use cluster::command::{Change, Kind, MemberState};
 use cluster::epoch::{Cutover, CutoverTask, CutoverUpdate, Epoch, ShutdownPoint};
 use cluster::mutant::{Mutant, on};
-use cluster::operation::Step;
+use cluster::operation::CutoverStep;
 use cluster::report::{ServerReport, ServerState};
 use cluster::state::Phase;
 use cluster::{Action, MemberId};
 
 use self::tasks::{frozen_for, is_available, perform, promise, silence, update};
 use crate::election::switchover;
+use crate::state::retry::ActionKind;
 use crate::state::{ClusterSnapshot, View, retry};
 use crate::verdict::{Decision, WaitReason};
 
@@ -68,7 +69,8 @@ pub fn partners(snapshot: ClusterSnapshot<'_>) -> BTreeSet<MemberId> {
 
 /// On a running primary: checkpoints and shuts down once the partners are ready.
 pub(crate) fn shut_down(view: &View<'_>) -> Option<Decision> {
-    let cutover = view.state.cutover.as_deref().filter(|_| view.state.cutover_step() == Some(Step::Stop))?;
+    let cutover =
+        view.state.cutover.as_deref().filter(|_| view.state.cutover_step() == Some(CutoverStep::Stop))?;
     if obstacle(view, cutover).is_some() || awaits_other_standby(view, cutover) || overdue(view).is_some() {
         return None;
     }
@@ -92,8 +94,11 @@ pub(crate) fn overdue(view: &View<'_>) -> Option<Change> {
     let why = if cutover.plan.purpose.is_upgrade() && view.my_id().as_ref() != Some(&cutover.plan.source) {
         "another member became the primary".into()
     } else {
-        let failure =
-            || ["prepare", "hand-over"].iter().find_map(|kind| Some(view.me.failures.get(kind)?.why.clone()));
+        let failure = || {
+            [ActionKind::Prepare, ActionKind::HandOver]
+                .iter()
+                .find_map(|kind| Some(view.me.failures.get(kind)?.why.clone()))
+        };
         let cause = || {
             obstacle(view, cutover)
                 .or_else(failure)
@@ -160,7 +165,7 @@ pub(crate) fn decide(view: &View<'_>) -> Option<Decision> {
     // a term, because `force-new-store` can set them back.
     let frozen = frozen_for(view);
     let is_outdated = (view.me.promises.promise, frozen.unwrap_or(0)) > (view.term(), view.state.revision);
-    let is_staging = view.state.cutover_step() == Some(Step::Stage);
+    let is_staging = view.state.cutover_step() == Some(CutoverStep::Stage);
     if is_outdated && (frozen.is_some() || is_staging || view.state.is_starting_epoch()) {
         return Some(Decision::wait(WaitReason::NewerState));
     }

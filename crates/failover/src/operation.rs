@@ -7,7 +7,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use cluster::operation::{Operation, OperationKind, Outcome, Step, Update};
+use cluster::operation::{Operation, OperationKind, Outcome, Rotation, RotationStep, Update};
 use cluster::{ClusterState, NodeId};
 
 /// How far a member has adopted the new credentials.
@@ -25,7 +25,7 @@ pub enum Adoption {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
     /// These members have yet to perform this step.
-    Perform(Step, Vec<NodeId>),
+    Perform(RotationStep, Vec<NodeId>),
     Record(Update),
     WaitForOperator,
 }
@@ -53,42 +53,40 @@ pub fn is_current(state: &ClusterState, step_revision: u64) -> bool {
         .any(|operation| operation.outcome.is_none() && operation.step_revision == step_revision)
 }
 
-/// Decides what `me`, the coordinator of `operation`, does next. `members` must contain every member of the
+/// Decides what `me`, the coordinator of `rotation`, does next. `members` must contain every member of the
 /// cluster.
 #[must_use]
-pub fn next(operation: &Operation, me: &NodeId, members: &BTreeMap<NodeId, Adoption>) -> Next {
+pub fn next(rotation: Rotation, me: &NodeId, members: &BTreeMap<NodeId, Adoption>) -> Next {
     let advance = |step| Next::Record(Update::Advance(step));
     let perform = |step, is_pending: fn(Adoption) -> bool| {
         let nodes: Vec<_> =
             members.iter().filter(|(_, has)| is_pending(**has)).map(|(node, _)| node.clone()).collect();
         (!nodes.is_empty()).then_some(Next::Perform(step, nodes))
     };
-    // Later steps repeat the earlier ones for any member that joined during the operation.
-    let distribute = || perform(Step::Distribute, |has| has == Adoption::Absent);
-    let activate = || distribute().or_else(|| perform(Step::Activate, |has| has < Adoption::InUse));
+    // Later steps repeat the earlier ones for any member that joined during the rotation.
+    let distribute = || perform(RotationStep::Distribute, |has| has == Adoption::Absent);
+    let activate = || distribute().or_else(|| perform(RotationStep::Activate, |has| has < Adoption::InUse));
     // Any member that has the new passwords can send them, but only the coordinator sends a CA key.
     let has_source = members.iter().any(|(node, has)| {
-        *has > Adoption::Absent && (node == me || operation.kind != OperationKind::CaRotation)
+        *has > Adoption::Absent && (node == me || rotation.kind != OperationKind::CaRotation)
     });
     let is_in_use = members.values().any(|has| *has >= Adoption::InUse);
-    match operation.step {
-        Step::Distribute if !has_source && !is_in_use => advance(Step::RollBack),
-        Step::Distribute if operation.needs_confirmation => {
-            distribute().unwrap_or(advance(Step::AwaitConfirmation))
+    match rotation.step {
+        RotationStep::Distribute if !has_source && !is_in_use => advance(RotationStep::RollBack),
+        RotationStep::Distribute if rotation.needs_confirmation => {
+            distribute().unwrap_or(advance(RotationStep::AwaitConfirmation))
         }
-        Step::AwaitConfirmation if operation.needs_confirmation => Next::WaitForOperator,
-        Step::Distribute | Step::AwaitConfirmation => distribute().unwrap_or(advance(Step::Activate)),
-        Step::Activate => activate().unwrap_or(advance(Step::Retire)),
-        Step::Retire => activate()
-            .or_else(|| perform(Step::Retire, |has| has < Adoption::Exclusive))
+        RotationStep::AwaitConfirmation if rotation.needs_confirmation => Next::WaitForOperator,
+        RotationStep::Distribute | RotationStep::AwaitConfirmation => {
+            distribute().unwrap_or(advance(RotationStep::Activate))
+        }
+        RotationStep::Activate => activate().unwrap_or(advance(RotationStep::Retire)),
+        RotationStep::Retire => activate()
+            .or_else(|| perform(RotationStep::Retire, |has| has < Adoption::Exclusive))
             .unwrap_or(Next::Record(Update::Finish(Outcome::Completed))),
-        // A cutover has no coordinator: see module `cutover`.
-        Step::Prepare | Step::Stop | Step::Stage | Step::Start | Step::Revert | Step::Finish => {
-            Next::WaitForOperator
-        }
         // Roll forward instead: an earlier, unrecorded rotation has already put the new credentials into use.
-        Step::RollBack if is_in_use => advance(Step::Distribute),
-        Step::RollBack => perform(Step::RollBack, |has| has > Adoption::Absent)
+        RotationStep::RollBack if is_in_use => advance(RotationStep::Distribute),
+        RotationStep::RollBack => perform(RotationStep::RollBack, |has| has > Adoption::Absent)
             .unwrap_or(Next::Record(Update::Finish(Outcome::RolledBack))),
     }
 }

@@ -44,7 +44,7 @@ impl Decision {
     #[must_use]
     pub fn act(view: &View<'_>, action: Action) -> Self {
         let what = retry::kind_of(&action);
-        match view.me.failures.get(what) {
+        match view.me.failures.get(&what) {
             Some(f) if view.now < f.next_try() => Self::wait(WaitReason::Retry { what, why: f.why.clone() }),
             Some(_) | None => Self { action: Some(action), ..Self::default() },
         }
@@ -79,8 +79,8 @@ pub enum WaitReason {
     Candidate,
     #[display("for {_0} to finish its promotion")]
     Opening(NodeId),
-    #[display("to retry '{what}': {why}")]
-    Retry { what: &'static str, why: String },
+    #[display("to retry '{}': {why}", what.name())]
+    Retry { what: retry::ActionKind, why: String },
     /// The member must stop being synchronous before a rebuild or restart.
     #[display("to be removed from the synchronous standbys")]
     LeavingRule,

@@ -1,6 +1,6 @@
 //! The steps of one major upgrade or restore in place. The store can roll it back at any time before the epoch.
 
-use cluster::operation::Step as CutoverStep;
+use cluster::operation::CutoverStep;
 
 use crate::bounds::{CutoverKind, Mutation};
 use crate::explorer::Explorer;

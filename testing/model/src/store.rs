@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use cluster::command::{Addresses, Ballot, Change, Command, Evidence, MemberState, Registration, Trigger};
 use cluster::epoch::{CutoverChange, CutoverPlan, CutoverUpdate, Purpose, ShutdownPoint};
 use cluster::lineage::INITDB_TIMELINE;
-use cluster::operation::Step;
+use cluster::operation::CutoverStep;
 use cluster::state::{LEVEL, Phase};
 use cluster::{ClusterState, Durability, Lineage, Lsn, MemberId, NodeId, Position, Settings, Term, Timeline};
 
@@ -115,7 +115,7 @@ pub struct Summary {
     pub standing: [MembershipState; NODES_MAX],
     /// No two elections have the same timeline.
     pub timelines_differ: bool,
-    pub cutover_step: Option<Step>,
+    pub cutover_step: Option<CutoverStep>,
     /// The participants of the running cutover, as a bit set.
     pub participants: u8,
     /// The first term of the epoch, once it has begun.
@@ -544,7 +544,7 @@ fn member_state(standing: MembershipState) -> MemberState {
 
 /// Completes the step `Prepare` of a cutover, which changes no server.
 fn prepared(s: ClusterState) -> ClusterState {
-    let Some(cutover) = s.cutover.clone().filter(|_| s.cutover_step() == Some(Step::Prepare)) else {
+    let Some(cutover) = s.cutover.clone().filter(|_| s.cutover_step() == Some(CutoverStep::Prepare)) else {
         return s;
     };
     cutover.plan.participants().fold(s, |s, member| {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use cluster::command::Change;
-use cluster::operation::{OPERATION_LEVEL, OperationChange, OperationKind, Outcome, Step};
+use cluster::operation::{OPERATION_LEVEL, OperationChange, OperationKind, Outcome, RotationStep};
 use cluster::{ClusterState, Command, NodeId, Term};
 use failover::operation::{Adoption, Next, is_current, next};
 
@@ -22,7 +22,7 @@ struct Host {
 }
 
 enum Message {
-    Call { to: NodeId, step_revision: u64, step: Step, credentials: u64 },
+    Call { to: NodeId, step_revision: u64, step: RotationStep, credentials: u64 },
     Submit(OperationChange),
 }
 
@@ -64,7 +64,7 @@ impl Simulation {
             };
             members.insert(node, adoption);
         }
-        match next(&operation, me, &members) {
+        match next(operation.rotation().expect("only rotations are started"), me, &members) {
             Next::Perform(step, nodes) => self.network.extend(nodes.into_iter().map(|to| Message::Call {
                 to,
                 step_revision,
@@ -85,10 +85,12 @@ impl Simulation {
             Message::Call { to, step_revision, step, credentials } => {
                 let Some(host) = self.reach(&to, step_revision) else { return };
                 match step {
-                    Step::Distribute => drop(host.accepts.insert(credentials)),
-                    Step::Activate if host.accepts.contains(&credentials) => host.uses = credentials,
-                    Step::Retire if host.uses == credentials => host.accepts = [credentials].into(),
-                    Step::RollBack if host.uses != credentials => drop(host.accepts.remove(&credentials)),
+                    RotationStep::Distribute => drop(host.accepts.insert(credentials)),
+                    RotationStep::Activate if host.accepts.contains(&credentials) => host.uses = credentials,
+                    RotationStep::Retire if host.uses == credentials => host.accepts = [credentials].into(),
+                    RotationStep::RollBack if host.uses != credentials => {
+                        host.accepts.remove(&credentials);
+                    }
                     _ => {}
                 }
             }
@@ -141,7 +143,7 @@ fn run(seed: u64, is_fenced: bool) -> Option<Outcome> {
                     sim.network.push(Message::Call {
                         to: node,
                         step_revision: id,
-                        step: Step::Distribute,
+                        step: RotationStep::Distribute,
                         credentials: id,
                     });
                 }

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use cluster::operation::{OperationKind, Step};
+use cluster::operation::{CutoverStep, OperationKind};
 use fault_matrix::fault::process::{FreezeFault, freeze};
 use playground::layout::PlannedNode;
 use tokio_postgres::Client;
@@ -56,13 +56,13 @@ impl Point {
         all.into_iter().filter(move |point| *point != Self::Dump || kind == OperationKind::MajorUpgrade)
     }
 
-    pub fn step(self) -> Step {
+    pub fn step(self) -> CutoverStep {
         match self {
-            Self::Prepare => Step::Prepare,
-            Self::Stop => Step::Stop,
-            Self::Dump | Self::Stage => Step::Stage,
-            Self::Install | Self::Start => Step::Start,
-            Self::Finish => Step::Finish,
+            Self::Prepare => CutoverStep::Prepare,
+            Self::Stop => CutoverStep::Stop,
+            Self::Dump | Self::Stage => CutoverStep::Stage,
+            Self::Install | Self::Start => CutoverStep::Start,
+            Self::Finish => CutoverStep::Finish,
         }
     }
 }

@@ -46,6 +46,8 @@ pub struct ActionContext {
     pub events: mpsc::UnboundedSender<ControllerEvent>,
     /// Actions may block, so they have their own runtime.
     pub runtime: Handle,
+    /// An aborted cutover task runs until its next `await`, so the next one waits for this lock.
+    pub cutover_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl ActionContext {

@@ -2,24 +2,20 @@
 
 use cluster::election_state::RebuildMethod;
 use cluster::epoch::{CutoverPlan, CutoverTask, Purpose, ShutdownPoint};
-use cluster::operation::Step;
+use cluster::operation::CutoverStep;
 use cluster::{ClusterState, MemberId};
 use failover::ActionOutcome;
 use postgres::Result;
 use postgres::version::Version;
-use tokio::sync::Mutex;
 use wal::control_file::ControlFile;
 
 use super::context::{ActionContext, cancelled_error};
 use crate::backups::epoch::{archive_remaining, keep_remaining};
 use crate::wal_transfer::staged;
 
-/// An aborted task runs until its next `await`, so the next one waits for this lock.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
-
 impl ActionContext {
     pub(super) async fn cut_over(&self, id: u64, task: &CutoverTask) -> Result<ActionOutcome> {
-        let _alone = ONE_AT_A_TIME.lock().await;
+        let _alone = self.cutover_turn.lock().await;
         let (state, rebuilder) = (self.view.state(), &self.local.rebuilder);
         match (task, recorded(&state, id)) {
             (CutoverTask::Archive, _) => archive_remaining(&self.local, &state).await?,
@@ -67,7 +63,7 @@ impl ActionContext {
     /// after the start and again before the promotion, in case the agent was restarted in between.
     pub(super) fn create_first_slots(&self) {
         let state = self.view.state();
-        if state.cutover_step() != Some(Step::Start) || !state.is_led_by(&self.view.me()) {
+        if state.cutover_step() != Some(CutoverStep::Start) || !state.is_led_by(&self.view.me()) {
             return;
         }
         let (local, slots) = (self.local.clone(), self.view.slots());

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::election_state::{PendingPromotion, RebuildMethod};
-use cluster::operation::{OperationKind, Step};
+use cluster::operation::{CutoverStep, OperationKind};
 use cluster::report::{Progress, RecruitReply};
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Lineage, Lsn, MemberId, Position, SyncRule, Term, Time};
@@ -288,7 +288,7 @@ impl ActionContext {
             .view
             .state()
             .running_operation(OperationKind::MajorUpgrade)
-            .is_some_and(|running| running.step == Step::Stop);
+            .is_some_and(|running| running.cutover_step() == Some(CutoverStep::Stop));
         let end = self.local.lifecycle.shut_down_for_handover(HAND_OVER_LIMIT, is_upgrade).await?;
         let restarts = is_upgrade && self.view.state().leadership.target.is_none();
         if let Some(sessions) = moving.filter(|_| restarts && end.is_some()) {

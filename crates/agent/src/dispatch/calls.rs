@@ -2,23 +2,23 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use api::certificates::HostCertificate;
 use bytes::Bytes;
 use cluster::{ClusterState, NodeId, Settings};
-use futures_util::future::BoxFuture;
-use postgres::{LocalServer, Validation};
+use postgres::Validation;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::storage;
 use crate::backups::{self, service::BackupService};
 use crate::base::clock::SUBMIT_LIMIT;
+use crate::base::context::AgentContext;
+use crate::cutovers::{self, service::CutoverService};
 use crate::membership::force_new_store;
-use crate::rpc::{CallResult, CutoverCall, PeerCall, call_agent, call_agent_within, to_answer};
+use crate::rpc::{CallResult, PeerCall, call_agent, to_answer};
 use crate::security::certificates::CertificateManager;
 use crate::security::secrets::SecretManager;
 use crate::settings::proxy;
@@ -27,16 +27,18 @@ use crate::standby_cluster::StandbyCluster;
 /// Routes each call to the part of the agent that answers it.
 #[derive(Clone)]
 pub(crate) struct Dispatcher {
-    pub store: store::Store,
-    pub local: Arc<LocalServer>,
+    pub context: Arc<AgentContext>,
     pub certificates: Arc<CertificateManager>,
     pub secrets: Arc<SecretManager>,
     pub standby: StandbyCluster,
     pub backups: Arc<BackupService>,
-    pub runtime: tokio::runtime::Handle,
+    pub cutovers: Arc<CutoverService>,
     pub check_proxy: proxy::ProxySettingsCheck,
-    /// A callback, because these calls are answered by `operations`, which uses the dispatcher.
-    pub answer_cutover: fn(Dispatcher, CutoverCall) -> BoxFuture<'static, CallResult>,
+    /// Keeps a late call from one step of a rotation from taking effect after a call from the next.
+    pub in_step: Arc<Mutex<()>>,
+    /// Prevents the background task and an API request from advancing rotations at the same time. The value is
+    /// the time at which an error was last recorded.
+    pub coordinating: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Dispatcher {
@@ -55,41 +57,22 @@ impl Dispatcher {
         node: &NodeId,
         call: &PeerCall,
     ) -> Result<T, String> {
-        if *node == self.certificates.config.name {
+        if *node == self.context.config.name {
             return serde_json::from_value(self.answer_to(node, call).await?).map_err(|e| e.to_string());
         }
         let member = state.members.get(node).ok_or("no longer a cluster member")?;
-        call_agent(&self.certificates.peers, &member.addresses.peers, call).await
-    }
-
-    /// As [`Self::call_member`], for a call that may take up to `limit`.
-    pub async fn call_member_within<T: DeserializeOwned>(
-        &self,
-        state: &ClusterState,
-        node: &NodeId,
-        call: &PeerCall,
-        limit: Duration,
-    ) -> Result<T, String> {
-        match state.members.get(node).filter(|_| *node != self.certificates.config.name) {
-            Some(other) => {
-                call_agent_within(&self.certificates.peers, &other.addresses.peers, call, limit).await
-            }
-            None => {
-                let answer = timeout(limit, self.call_member(state, node, call)).await;
-                answer
-                    .map_err(|_| format!("the request timed out after {limit:?}, and may still be running"))?
-            }
-        }
+        call_agent(&self.context.peers, &member.addresses.peers, call).await
     }
 
     pub async fn answer_to(&self, from: &NodeId, call: &PeerCall) -> CallResult {
-        // The lock keeps a late call from one operation step from taking effect after a call from the next.
-        static IN_STEP: Mutex<()> = Mutex::const_new(());
         let PeerCall::InStep { step_revision, call } = call else { return self.route(from, call).await };
-        let _ = timeout(SUBMIT_LIMIT, self.store.watch().wait_for(|state| state.revision >= *step_revision))
-            .await;
-        let _in_step = IN_STEP.lock().await;
-        if !failover::operation::is_current(&self.store.state(), *step_revision) {
+        let _ = timeout(
+            SUBMIT_LIMIT,
+            self.context.store.watch().wait_for(|state| state.revision >= *step_revision),
+        )
+        .await;
+        let _in_step = self.in_step.lock().await;
+        if !failover::operation::is_current(&self.context.store.state(), *step_revision) {
             return Err("the member and the coordinator do not yet agree on the current step".into());
         }
         self.route(from, call).await
@@ -100,9 +83,9 @@ impl Dispatcher {
         let yes = |()| Value::from(true);
         match call {
             PeerCall::Here => Ok(yes(())),
-            PeerCall::Stopping => Ok(certificates.shared.stopping.load(Ordering::Relaxed).into()),
+            PeerCall::Stopping => Ok(self.context.shared.stopping.load(Ordering::Relaxed).into()),
             PeerCall::TroubledProxies(proxies) => {
-                certificates.shared.failing_proxies.set(from, proxies);
+                self.context.shared.failing_proxies.set(from, proxies);
                 Ok(yes(()))
             }
             PeerCall::Certificate => {
@@ -142,25 +125,34 @@ impl Dispatcher {
             }
             PeerCall::LogicalSlots => {
                 // This reads and writes files, so it must not run on the heartbeat thread.
-                let local = self.local.clone();
-                let slots = self.runtime.spawn(async move { local.slot_copies.logical_slots().await }).await;
+                let local = self.context.local.clone();
+                let slots =
+                    self.context.runtime.spawn(async move { local.slot_copies.logical_slots().await }).await;
                 let slots = slots.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
                 to_answer(slots)
             }
-            PeerCall::FailoverSlots => {
-                self.local.failover_slots.failover_slots().await.map(Value::from).map_err(|e| e.to_string())
-            }
+            PeerCall::FailoverSlots => self
+                .context
+                .local
+                .failover_slots
+                .failover_slots()
+                .await
+                .map(Value::from)
+                .map_err(|e| e.to_string()),
             PeerCall::SlotNames => {
-                self.local.slot_copies.slot_names().await.map(Value::from).map_err(|e| e.to_string())
+                self.context.local.slot_copies.slot_names().await.map(Value::from).map_err(|e| e.to_string())
             }
             PeerCall::Storage(question) => {
-                storage::answer(question.clone(), self.local.clone(), &certificates.config, &self.runtime)
-                    .await
+                storage::answer(
+                    question.clone(),
+                    self.context.local.clone(),
+                    &self.context.config,
+                    &self.context.runtime,
+                )
+                .await
             }
             PeerCall::Backup(asked) => backups::calls::answer(self.backups.clone(), asked.clone()).await,
-            PeerCall::Cutover(asked) => {
-                self.detached((self.answer_cutover)(self.clone(), asked.clone())).await
-            }
+            PeerCall::Cutover(asked) => cutovers::calls::answer(self.cutovers.clone(), asked.clone()).await,
             PeerCall::Settings(settings) => self.validate_settings(settings).await,
             PeerCall::Follow { founder } => force_new_store::agree(founder).map(|()| Value::from(true)),
         }
@@ -168,18 +160,18 @@ impl Dispatcher {
 
     /// Answers outside the heartbeat thread, and completes the work even if the caller disconnects.
     async fn detached(&self, answering: impl Future<Output = CallResult> + Send + 'static) -> CallResult {
-        self.runtime.spawn(answering).await.map_err(|e| e.to_string())?
+        self.context.runtime.spawn(answering).await.map_err(|e| e.to_string())?
     }
 
     /// Why this host's proxy would not start with `settings`. Only changed proxy settings are checked.
     async fn proxy_objection(&self, settings: &Settings) -> Result<Option<String>, String> {
-        let (host, check) = (self.certificates.config.clone(), self.check_proxy);
+        let (host, check) = (self.context.config.clone(), self.check_proxy);
         let (old, new) =
-            (self.certificates.shared.snapshot().state.settings.proxy.clone(), settings.proxy.clone());
+            (self.context.shared.snapshot().state.settings.proxy.clone(), settings.proxy.clone());
         if old == new || !host.proxy.as_ref().is_some_and(|proxy| proxy.enabled) {
             return Ok(None);
         }
-        let checked = self.runtime.spawn_blocking(move || check(Some(&host), &old, &new)).await;
+        let checked = self.context.runtime.spawn_blocking(move || check(Some(&host), &old, &new)).await;
         Ok(checked.map_err(|e| e.to_string())?.err())
     }
 
@@ -188,11 +180,10 @@ impl Dispatcher {
             let refused = vec![format!("TAN0630: invalid proxy settings: {why}")];
             return to_answer(Validation { refused, restart: Vec::new() });
         }
-        let (local, mut asked) = (self.local.clone(), self.local.pg.config());
+        let (local, mut asked) = (self.context.local.clone(), self.context.local.pg.config());
         asked.set_parameters(settings);
         (asked.hba, asked.ident) = (settings.hba.clone(), settings.ident.clone());
-        asked.archiving =
-            backups::server::archiving(&local, &self.certificates.shared.state(), &settings.backup);
+        asked.archiving = backups::server::archiving(&local, &self.context.shared.state(), &settings.backup);
         asked.promotion = settings.promotion;
         // Validate in a separate task, so that the trial configuration is removed from disk even if the
         // caller disconnects.

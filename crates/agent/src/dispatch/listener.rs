@@ -30,7 +30,7 @@ pub(crate) async fn serve_peers(
     dispatcher: Dispatcher,
     events: mpsc::UnboundedSender<ControllerEvent>,
 ) {
-    let filter = ReportFilter::new(&config, store.clone(), dispatcher.local.site().guard.clone());
+    let filter = ReportFilter::new(&config, store.clone(), dispatcher.context.local.site().guard.clone());
     let mut reports = HeartbeatReceiver { filter, events, parse_errors: BTreeMap::new() };
     let config = Arc::new(config);
     while let Some(message) = incoming.recv().await {
@@ -50,7 +50,7 @@ pub(crate) async fn serve_peers(
                 });
             }
             MessageKind::Wal => {
-                let local = dispatcher.local.clone();
+                let local = dispatcher.context.local.clone();
                 reply(message.answer, async move {
                     match serde_json::from_slice::<ChunkRequest>(&body) {
                         Ok(request) => request.answer(&local, &shared.state(), &from).await,

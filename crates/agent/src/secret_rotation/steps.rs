@@ -28,7 +28,7 @@ pub fn unfinished(all: &MemberStates) -> Option<SetDigest> {
 
 #[cfg(test)]
 mod tests {
-    use cluster::operation::{Operation, OperationKind, Step};
+    use cluster::operation::{OperationKind, Rotation, RotationStep};
     use failover::operation::{Next, next};
 
     use super::*;
@@ -62,19 +62,20 @@ mod tests {
             return vec![(me.clone(), TestCall::Offer(SecretSet::generate(None).unwrap(), all[me].clone()))];
         };
         // Start at the last step, `Retire`, because `next` goes back to any earlier step that is incomplete.
-        let operation = Operation {
-            step: Step::Retire,
-            ..Operation::new(OperationKind::PasswordRotation, 1, me.clone())
+        let rotation = Rotation {
+            kind: OperationKind::PasswordRotation,
+            step: RotationStep::Retire,
+            needs_confirmation: false,
         };
-        match next(&operation, me, &adoption(&all, &print)) {
-            Next::Perform(Step::Distribute, to) => {
+        match next(rotation, me, &adoption(&all, &print)) {
+            Next::Perform(RotationStep::Distribute, to) => {
                 let (holder, _) = all.iter().find(|(_, state)| state.is_ready_for(&print)).unwrap();
                 let KnownSecrets { used, other } = &members[holder];
                 let set = if used.fingerprint() == print { used } else { &other.as_ref().unwrap().set };
                 to.into_iter().map(|n| (n.clone(), TestCall::Offer(set.clone(), all[&n].clone()))).collect()
             }
-            Next::Perform(Step::Activate, by) => each(by, TestCall::Use(print)),
-            Next::Perform(Step::Retire, by) => each(by, TestCall::Forget(print)),
+            Next::Perform(RotationStep::Activate, by) => each(by, TestCall::Use(print)),
+            Next::Perform(RotationStep::Retire, by) => each(by, TestCall::Forget(print)),
             other => panic!("{other:?}"),
         }
     }

@@ -15,7 +15,7 @@ use cluster::epoch::{
     ShutdownPoint, UpgradePlan,
 };
 use cluster::incident::{Incident, IncidentSubject};
-use cluster::operation::{OperationChange, OperationKind, Outcome, Step, Update};
+use cluster::operation::{OperationChange, OperationKind, Outcome, RotationStep, Update};
 use cluster::plan::{ScheduledTask, Task};
 use cluster::report::{
     Grant, GrantRound, LeaderReport, Progress, RecruitReply, Report, ServerReport, ServerState,
@@ -497,7 +497,7 @@ fn operations() -> Vec<(&'static str, Value)> {
         OperationChange::Start { fingerprint: "ab".into(), needs_confirmation: true },
         OperationChange::Confirm,
         OperationChange::Cancel,
-        update(3, Update::Advance(Step::Distribute)),
+        update(3, Update::Advance(RotationStep::Distribute)),
         update(4, Update::Error("why".into())),
         update(4, Update::Finish(Outcome::Failed)),
     ];

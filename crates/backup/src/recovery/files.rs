@@ -34,22 +34,14 @@ const INHERITED_CONF: &str = "inherited.conf";
 const TUNING: [&str; 4] =
     ["shared_buffers", "max_wal_size", "checkpoint_timeout", "maintenance_io_concurrency"];
 
-/// The recovery server's fixed settings. Worker processes are disabled, which requires `hot_standby = off`,
-/// so that no extension or subscription runs a job. Restored replication origins need as many slots as they
-/// had on the source.
-const SETTINGS: &str = "listen_addresses = ''
-port = 5432
-archive_mode = off
+/// The recovery server's fixed settings. It has no worker processes, which requires `hot_standby = off`. Restored
+/// replication origins need as many slots as they had on the source.
+const SETTINGS: &str = "port = 5432
 hot_standby = off
-max_worker_processes = 0
-autovacuum = off
-restart_after_crash = off
 default_transaction_read_only = on
 max_logical_replication_workers = 0
 max_replication_slots = 1024
 dynamic_shared_memory_type = mmap
-huge_pages = off
-lc_messages = 'C'
 log_checkpoints = off
 cluster_name = 'tanist-recovery'
 include_if_exists = 'inherited.conf'
@@ -202,7 +194,6 @@ impl Files {
         *prepared_max = limits.max_prepared_transactions.max(*prepared_max);
         let file = |name: &str| self.dir.join(name).display().to_string();
         Ok(vec![
-            format!("-D{}", self.pgdata.display()),
             format!("--config_file={}", file("postgresql.conf")),
             format!("--hba_file={}", file("pg_hba.conf")),
             format!("--ident_file={}", file("pg_ident.conf")),

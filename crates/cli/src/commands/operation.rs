@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use api::endpoints;
 use api::operations::{OperationList, OperationStatus};
-use cluster::operation::{OperationKind, Outcome, Step};
+use cluster::operation::{CutoverStep, OperationKind, Outcome};
 use itertools::Itertools as _;
 
 use crate::globals::Globals;
@@ -120,7 +120,7 @@ async fn follow(kind: OperationKind, id: Option<u64>, globals: &Globals) -> Resu
         }
         // The detail is missing whenever a member is slow to report it.
         let same_step = shown.as_ref().filter(|shown| shown.step == operation.step);
-        if same_step.is_none() && operation.step == Some(Step::Finish.to_string()) {
+        if same_step.is_none() && operation.step == Some(CutoverStep::Finish.to_string()) {
             globals.print_text(&format!("The {kind} has taken effect."));
         }
         operation.detail = operation.detail.take().or_else(|| same_step?.detail.clone());

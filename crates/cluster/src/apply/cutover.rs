@@ -17,7 +17,7 @@ use crate::epoch::{Cutover, CutoverChange, CutoverPlan, CutoverUpdate, Epoch, Sh
 use crate::history::reason::Reason;
 use crate::member::{Member, MemberState};
 use crate::mutant::{Mutant, on};
-use crate::operation::{Operation, OperationChange, OperationKind, Outcome, Step};
+use crate::operation::{CutoverStep, Operation, OperationChange, OperationKind, Outcome, Step};
 use crate::policy::Durability;
 use crate::protocol::election::{Election, Phase, Trigger};
 use crate::protocol::lineage::TIMELINE_STRIDE;
@@ -49,7 +49,7 @@ pub(super) fn follow_leadership(s: &mut ClusterState, c: &Command, before: Term)
         s.roll_back_cutover(c.at_ms, &c.by, "the primary failed, or a failover was requested");
     }
     if s.leadership.phase == Phase::Open && s.is_starting_epoch() {
-        advance(s, Step::Finish);
+        advance(s, CutoverStep::Finish);
         super::backup::follow_epoch(s, s.epoch().is_some_and(|epoch| epoch.plan.purpose.is_upgrade()));
     }
 }
@@ -60,15 +60,16 @@ pub(super) fn change(s: &mut ClusterState, c: &Command, change: &CutoverChange) 
         CutoverChange::Update { id, update } => (*id, update),
     };
     let operation = s.cutover_operation().filter(|operation| operation.id == id).ok_or_else(step_ended)?;
-    let (step, began) = (operation.step, operation.step_revision);
+    let step = operation.cutover_step().ok_or_else(step_ended)?;
+    let began = operation.step_revision;
     match (update, step) {
-        (CutoverUpdate::Prepared { member, base }, Step::Prepare) => {
+        (CutoverUpdate::Prepared { member, base }, CutoverStep::Prepare) => {
             if mark_ready(s, member, base.as_ref())? {
-                advance(s, Step::Stop);
+                advance(s, CutoverStep::Stop);
             }
         }
-        (CutoverUpdate::Stopped { term, at }, Step::Stop) => stopped(s, c, *term, at)?,
-        (CutoverUpdate::Staged { member, base }, Step::Stage) => {
+        (CutoverUpdate::Stopped { term, at }, CutoverStep::Stop) => stopped(s, c, *term, at)?,
+        (CutoverUpdate::Staged { member, base }, CutoverStep::Stage) => {
             if mark_ready(s, member, base.as_ref())? || (on(Mutant::EpochUnstaged) && base.is_some()) {
                 match next_epoch(s, c) {
                     Ok((epoch, rule)) => begin_epoch(s, c, epoch, rule),
@@ -76,10 +77,10 @@ pub(super) fn change(s: &mut ClusterState, c: &Command, change: &CutoverChange) 
                 }
             }
         }
-        (CutoverUpdate::RollBack { why }, Step::Prepare | Step::Stop | Step::Stage) => {
+        (CutoverUpdate::RollBack { why }, CutoverStep::Prepare | CutoverStep::Stop | CutoverStep::Stage) => {
             s.roll_back_cutover(c.at_ms, &c.by, why);
         }
-        (CutoverUpdate::Finished { problem }, Step::Finish) => {
+        (CutoverUpdate::Finished { problem }, CutoverStep::Finish) => {
             s.end_cutover(c.at_ms, &c.by, Outcome::Completed, problem.clone());
         }
         (CutoverUpdate::Revert { step_revision, update }, _) if *step_revision == began => {
@@ -98,9 +99,9 @@ pub(super) fn cancel(
     change: &OperationChange,
 ) -> Result<()> {
     let running = s.running_operation(kind).filter(|_| *change == OperationChange::Cancel);
-    let (outcome, problem) = match running.ok_or_else(step_ended)?.step {
-        Step::Start | Step::Revert => return Err(CommandRefusal::CannotCancel(kind)),
-        Step::Finish => (Outcome::Completed, Some("the final maintenance tasks were canceled".into())),
+    let (outcome, problem) = match running.and_then(Operation::cutover_step).ok_or_else(step_ended)? {
+        CutoverStep::Start | CutoverStep::Revert => return Err(CommandRefusal::CannotCancel(kind)),
+        CutoverStep::Finish => (Outcome::Completed, Some("the final maintenance tasks were canceled".into())),
         _ => (Outcome::Canceled, None),
     };
     s.end_cutover(c.at_ms, &c.by, outcome, problem);
@@ -162,7 +163,7 @@ fn start(s: &mut ClusterState, c: &Command, term: Term, plan: &CutoverPlan) -> R
     }
     s.cutover =
         Some(Box::new(Cutover { id, plan: plan.clone(), timeline, ready, base: None, previous: None }));
-    s.operations.insert(kind, Operation { step: Step::Prepare, ..Operation::new(kind, id, c.by.clone()) });
+    s.operations.insert(kind, Operation::new(kind, id, c.by.clone()));
     s.note(c, started);
     Ok(())
 }
@@ -190,14 +191,14 @@ fn stopped(s: &mut ClusterState, c: &Command, term: Term, at: &ShutdownPoint) ->
         return Err(CommandRefusal::NotLeader(term));
     }
     cutover.previous = Some(at.clone());
-    advance(s, Step::Stage);
+    advance(s, CutoverStep::Stage);
     Ok(())
 }
 
-fn advance(s: &mut ClusterState, step: Step) {
+fn advance(s: &mut ClusterState, step: CutoverStep) {
     let revision = s.revision;
     if let Some(operation) = s.cutover_operation_mut() {
-        operation.advance(step, revision);
+        operation.advance(Step::Cutover(step), revision);
     }
     if let Some(cutover) = &mut s.cutover {
         cutover.ready.clear();
@@ -290,7 +291,7 @@ fn begin_epoch(s: &mut ClusterState, c: &Command, epoch: Epoch, rule: SyncRule) 
     s.note(c, Reason::Elected { leader: leader.node, position: base, evidence, rule, planned: true });
     s.epochs.push(epoch);
     s.cutover = None;
-    advance(s, Step::Start);
+    advance(s, CutoverStep::Start);
 }
 
 impl ClusterState {

@@ -2,7 +2,9 @@
 
 use crate::command::Command;
 use crate::history::reason::Reason;
-use crate::operation::{CONFLICTS, Operation, OperationChange, OperationKind, Outcome, Step, Update};
+use crate::operation::{
+    CONFLICTS, Operation, OperationChange, OperationKind, Outcome, RotationStep, Step, Update,
+};
 use crate::refused::{CommandRefusal, Result};
 use crate::state::ClusterState;
 
@@ -58,7 +60,9 @@ impl Operation {
             OperationChange::Confirm => self.needs_confirmation = false,
             OperationChange::Cancel if is_renewal => self.outcome = Some(Outcome::Canceled),
             OperationChange::Cancel => match self.step {
-                Step::Distribute | Step::RollBack => self.advance(Step::RollBack, revision),
+                Step::Rotation(RotationStep::Distribute | RotationStep::RollBack) => {
+                    self.advance(Step::Rotation(RotationStep::RollBack), revision)
+                }
                 // Members or standalone proxies may already depend on the new credentials.
                 _ => {
                     return Err(CommandRefusal::CannotCancel(self.kind));
@@ -68,7 +72,7 @@ impl Operation {
                 return Err(CommandRefusal::NothingToDo("that step of the operation has ended".into()));
             }
             OperationChange::Update { update, .. } => match update {
-                Update::Advance(step) => self.advance(*step, revision),
+                Update::Advance(step) => self.advance(Step::Rotation(*step), revision),
                 Update::Error(why) => self.set_error(why),
                 Update::Finish(outcome) => {
                     self.error.take_if(|_| *outcome == Outcome::Completed);
@@ -86,6 +90,6 @@ impl Operation {
     pub(super) fn advance(&mut self, step: Step, revision: u64) {
         (self.step, self.step_revision) = (step, revision);
         // A rollback keeps the error that led to it.
-        self.error.take_if(|_| step != Step::RollBack);
+        self.error.take_if(|_| step != Step::Rotation(RotationStep::RollBack));
     }
 }

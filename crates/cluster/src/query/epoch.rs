@@ -3,7 +3,7 @@
 use crate::epoch::{Epoch, Purpose, UpgradePlan};
 use crate::member::{Member, MemberState};
 use crate::mutant::{Mutant, on};
-use crate::operation::{Operation, Step};
+use crate::operation::{CutoverStep, Operation};
 use crate::report::{ServerReport, ServerState};
 use crate::state::ClusterState;
 use crate::types::Timeline;
@@ -33,20 +33,20 @@ impl ClusterState {
     }
 
     #[must_use]
-    pub fn cutover_step(&self) -> Option<Step> {
-        self.cutover_operation().map(|operation| operation.step)
+    pub fn cutover_step(&self) -> Option<CutoverStep> {
+        self.cutover_operation()?.cutover_step()
     }
 
     /// Whether the primary must shut down for a cutover, or has done so.
     #[must_use]
     pub fn is_cutting_over(&self) -> bool {
-        matches!(self.cutover_step(), Some(Step::Stop | Step::Stage))
+        matches!(self.cutover_step(), Some(CutoverStep::Stop | CutoverStep::Stage))
     }
 
     /// Whether an epoch has begun, but none of its terms has opened.
     #[must_use]
     pub fn is_starting_epoch(&self) -> bool {
-        matches!(self.cutover_step(), Some(Step::Start | Step::Revert))
+        matches!(self.cutover_step(), Some(CutoverStep::Start | CutoverStep::Revert))
     }
 
     /// Whether all participants of `epoch` have kept their data, and no other member has followed a primary of it.

@@ -15,11 +15,12 @@ use core::time::Duration;
 
 use cluster::MemberId;
 use cluster::epoch::{CutoverTask, CutoverUpdate, Epoch, RevertUpdate};
-use cluster::operation::Step;
+use cluster::operation::CutoverStep;
 use cluster::report::{ServerReport, ServerState};
 
 use super::tasks::{frozen_for, is_available, perform, promise, update};
 use crate::state::View;
+use crate::state::retry::ActionKind;
 use crate::verdict::{Decision, WaitReason};
 
 /// How often the elected member may fail to install, start or promote the new version.
@@ -45,25 +46,25 @@ pub(super) fn decide(view: &View<'_>, me: &MemberId, server: &ServerReport) -> O
         Decision::ask(update(operation.id, CutoverUpdate::Revert { step_revision: attempt, update: revert }))
     };
     let done = view.me.cutover.of(attempt);
-    Some(match operation.step {
-        Step::Start => {
+    Some(match operation.cutover_step()? {
+        CutoverStep::Start => {
             let why = cause(view, epoch, server, waited).filter(|_| is_possible(view, epoch, server))?;
             ask(RevertUpdate::Begin { why })
         }
-        Step::Revert
+        CutoverStep::Revert
             if done.error.is_some() || waited >= ATTEMPT_LIMIT || !is_possible(view, epoch, server) =>
         {
             ask(RevertUpdate::Resume)
         }
         // The attempt's ID marks an earlier state as outdated only within the promised term.
-        Step::Revert if view.me.promises.promise < view.term() => promise(view.term()),
-        Step::Revert if !done.has_frozen || frozen_for(view) != Some(attempt) => {
+        CutoverStep::Revert if view.me.promises.promise < view.term() => promise(view.term()),
+        CutoverStep::Revert if !done.has_frozen || frozen_for(view) != Some(attempt) => {
             perform(view, attempt, CutoverTask::Retract)
         }
-        Step::Revert if epoch.retracted.as_ref().is_some_and(|all| all.contains(me)) => {
+        CutoverStep::Revert if epoch.retracted.as_ref().is_some_and(|all| all.contains(me)) => {
             Decision::wait(WaitReason::Cutover)
         }
-        Step::Revert => ask(RevertUpdate::Retracted { member: me.clone() }),
+        CutoverStep::Revert => ask(RevertUpdate::Retracted { member: me.clone() }),
         _ => return None,
     })
 }
@@ -77,7 +78,9 @@ fn is_withdrawn(view: &View<'_>, server: &ServerReport) -> bool {
 /// Why to give the new version up. After a failed revert this waits for the pause limit, so that another member
 /// can be elected.
 fn cause(view: &View<'_>, epoch: &Epoch, server: &ServerReport, waited: Duration) -> Option<String> {
-    let mut failures = ["cutover", "start", "promote"].iter().filter_map(|kind| view.me.failures.get(kind));
+    let mut failures = [ActionKind::Cutover, ActionKind::Start, ActionKind::Promote]
+        .iter()
+        .filter_map(|kind| view.me.failures.get(kind));
     let failure = failures.find(|failed| failed.count >= FAILURES_MAX).map(|failed| failed.why.clone());
     let failure = failure.or_else(|| server.trouble.clone().filter(|_| server.unfit));
     let is_late = waited >= Duration::from_millis(epoch.plan.pause_limit_ms);

@@ -21,6 +21,7 @@ use cluster::{Action, ClusterState, Durability, MemberId, NodeId, SyncRule, Time
 use crate::election::ballot::evidence;
 use crate::election::ranking::{Candidate, EXTENSIONS_LEVEL};
 use crate::election::volumes;
+use crate::state::retry::ActionKind;
 use crate::state::{SwitchoverProgress, View};
 use crate::verdict::{Decision, WaitReason};
 
@@ -77,7 +78,8 @@ pub(crate) fn observe(view: &View<'_>) -> Option<SwitchoverProgress> {
 }
 
 fn checkpoint_failure<'a>(view: &View<'a>, progress: &SwitchoverProgress) -> Option<&'a String> {
-    let failures = ["prepare", "checkpoint"].into_iter().filter_map(|kind| view.me.failures.get(kind));
+    let failures =
+        [ActionKind::Prepare, ActionKind::Checkpoint].iter().filter_map(|kind| view.me.failures.get(kind));
     failures.filter(|f| f.at >= progress.advanced_at).map(|f| &f.why).next()
 }
 

@@ -13,7 +13,7 @@ use cluster::state::Phase;
 use cluster::{Durability, MemberId};
 
 use crate::state::View;
-use crate::state::retry::FOLLOW_TRIES_MAX;
+use crate::state::retry::{ActionKind, FOLLOW_TRIES_MAX};
 use crate::verdict::WaitReason;
 
 /// The number of failed recoveries after which the data directory is assumed to be damaged.
@@ -59,8 +59,11 @@ pub(crate) fn next_step(view: &View<'_>) -> RecloneStep {
             RecloneStep::Check
         }
         Some(_) => {
-            let failure = view.me.failures.get("check-clone").or(view.me.failures.get("clone"));
-            RecloneStep::Follow(failure.map(|f| WaitReason::Retry { what: "clone", why: f.why.clone() }))
+            let failure =
+                view.me.failures.get(&ActionKind::CheckClone).or(view.me.failures.get(&ActionKind::Clone));
+            RecloneStep::Follow(
+                failure.map(|f| WaitReason::Retry { what: ActionKind::Clone, why: f.why.clone() }),
+            )
         }
     }
 }
@@ -72,7 +75,7 @@ pub(crate) fn is_due(view: &View<'_>) -> bool {
 
 /// Whether the server has repeatedly failed to start or to stay up, possibly because of its data.
 pub(crate) fn keeps_failing(view: &View<'_>) -> bool {
-    view.me.failures.get("follow").is_some_and(|f| f.may_be_data_fault >= FOLLOW_TRIES_MAX)
+    view.me.failures.get(&ActionKind::Follow).is_some_and(|f| f.may_be_data_fault >= FOLLOW_TRIES_MAX)
         || view.me.failed_recoveries >= FAILED_RECOVERIES_MAX
 }
 
@@ -86,7 +89,7 @@ pub(crate) fn held_back(view: &View<'_>) -> Option<WaitReason> {
         fault.blocks_writes() && !matches!(fault.condition, VolumeCondition::Missing | VolumeCondition::Full)
     };
     if let Some(fault) = view.me.volumes.iter().find(is_device_fault) {
-        return Some(WaitReason::Retry { what: "clone", why: fault.to_string() });
+        return Some(WaitReason::Retry { what: ActionKind::Clone, why: fault.to_string() });
     }
     let is_cloning = |r: &&Report| {
         r.promises.rebuilding.is_some()

@@ -18,7 +18,7 @@ use cluster::{Action, Lineage, MemberId, Term, Time, Timeline};
 use crate::replication::reclone::{self, RecloneStep};
 use crate::replication::{attach_order, pause, upstream};
 use crate::state::View;
-use crate::state::retry::{REWIND_TRIES_MAX, backoff};
+use crate::state::retry::{ActionKind, REWIND_TRIES_MAX, backoff};
 use crate::verdict::{Decision, WaitReason};
 
 /// A standby has caught up when it is past the switch point and lags by no more than this.
@@ -119,7 +119,7 @@ fn follow(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> Decision
     // connections before recovery fails.
     if server.recovery_failed && view.now < view.me.repair.failed_at + backoff(view.me.failed_recoveries) {
         let why = server.trouble.clone().unwrap_or_default();
-        return Decision::wait(WaitReason::Retry { what: "follow", why });
+        return Decision::wait(WaitReason::Retry { what: ActionKind::Follow, why });
     }
     let following = view.me.following.as_ref();
     let in_reconnect_grace = view.me.streamed == term
@@ -180,7 +180,7 @@ fn next_step(view: &View<'_>, record: &Member, server: &ServerReport, leader: &M
     }
     if view.me.promises.rebuilding == Some(RebuildMethod::Rewind) {
         // If a previous agent process died during the rewind, the directory cannot be trusted.
-        let ours = view.me.failures.contains_key("rewind") || view.running.is_some();
+        let ours = view.me.failures.contains_key(&ActionKind::Rewind) || view.running.is_some();
         return if rewind_attempts_exhausted(view) || !ours { RejoinStep::Clone } else { RejoinStep::Rewind };
     }
     if upstream::streams_from(view, server, &upstream::choose(view, leader)) {
@@ -217,7 +217,7 @@ fn next_step(view: &View<'_>, record: &Member, server: &ServerReport, leader: &M
 }
 
 fn rewind_attempts_exhausted(view: &View<'_>) -> bool {
-    view.me.failures.get("rewind").is_some_and(|f| f.may_be_data_fault >= REWIND_TRIES_MAX)
+    view.me.failures.get(&ActionKind::Rewind).is_some_and(|f| f.may_be_data_fault >= REWIND_TRIES_MAX)
 }
 
 /// Whether the server's timeline history has diverged from the primary's. `pg_rewind` is not asked, because
@@ -313,8 +313,10 @@ fn rebuild(view: &View<'_>, me: &MemberId, record: &Member, leader: &MemberId, c
         return Decision::wait(WaitReason::LeaderCheckpoint);
     }
     if clone {
-        if let Some(f) = view.me.failures.get("clone").filter(|_| view.now < view.me.repair.next_clone) {
-            return Decision::wait(WaitReason::Retry { what: "clone", why: f.why.clone() });
+        if let Some(f) =
+            view.me.failures.get(&ActionKind::Clone).filter(|_| view.now < view.me.repair.next_clone)
+        {
+            return Decision::wait(WaitReason::Retry { what: ActionKind::Clone, why: f.why.clone() });
         }
         return Decision::act(view, Action::Clone { term, leader });
     }

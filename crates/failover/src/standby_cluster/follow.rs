@@ -15,7 +15,7 @@ use cluster::standby_cluster::{FollowAction, Follows, SourceServer};
 
 use crate::replication::rejoin::{self, FOLLOW_AGAIN, FOLLOW_LIMIT};
 use crate::state::View;
-use crate::state::retry::FOLLOW_TRIES_MAX;
+use crate::state::retry::{ActionKind, FOLLOW_TRIES_MAX};
 use crate::verdict::{Decision, WaitReason};
 
 /// If replay stalls for this long before it reaches the source's newest timeline, it is assumed to be waiting
@@ -124,8 +124,11 @@ fn rebuild(
 ) -> Result<Option<FollowAction>, WaitReason> {
     let fresh = view.me.rebuilt == view.term();
     let asked = record.reinit && !fresh;
-    let unable =
-        view.me.failures.get("follow-source").is_some_and(|f| f.may_be_data_fault >= FOLLOW_TRIES_MAX);
+    let unable = view
+        .me
+        .failures
+        .get(&ActionKind::FollowSource)
+        .is_some_and(|f| f.may_be_data_fault >= FOLLOW_TRIES_MAX);
     let foreign = ![0, view.state.sysid].contains(&server.sysid);
     let useless = !view.me.has_trusted_copy || unable || server.unfit || foreign;
     if server.state == ServerState::Empty || view.me.promises.rebuilding.is_some() || (asked && useless) {

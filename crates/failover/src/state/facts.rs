@@ -17,7 +17,7 @@ use crate::state::cutover::CutoverProgress;
 use crate::state::own_wal::OwnWal;
 use crate::state::progress::ProgressEstimate;
 use crate::state::repair::Repair;
-use crate::state::retry::{ActionError, ActionFailures, kind_of};
+use crate::state::retry::{ActionError, ActionFailures, ActionKind, kind_of};
 use crate::state::source::SourceTracking;
 
 #[derive(Clone, Debug)]
@@ -97,7 +97,7 @@ pub struct LocalState {
     /// since.
     pub has_trusted_copy: bool,
     /// Last failures by kind of action.
-    pub failures: BTreeMap<&'static str, ActionFailures>,
+    pub failures: BTreeMap<ActionKind, ActionFailures>,
     /// The progress of the running action.
     pub progress: Option<Progress>,
     pub estimate: ProgressEstimate,
@@ -300,22 +300,22 @@ impl LocalState {
         self.started = action == Action::StartDisconnected && outcome.is_ok();
         match outcome {
             Ok(outcome) => {
-                self.failures.remove(kind);
+                self.failures.remove(&kind);
                 self.on_action_succeeded(now, action.clone(), outcome);
             }
             Err(error) => self.fail(now, kind, error),
         }
-        self.repair.on_action_ended(now, &action, self.failures.get(kind).map_or(0, |f| f.count));
+        self.repair.on_action_ended(now, &action, self.failures.get(&kind).map_or(0, |f| f.count));
         if matches!(action, Action::Track { method: FollowAction::Rewind | FollowAction::Clone, .. }) {
             // Retry following the source even if the rebuild failed, because the old data may be usable
             // again.
-            self.failures.remove("follow-source");
+            self.failures.remove(&ActionKind::FollowSource);
         }
     }
 
-    pub(crate) fn fail(&mut self, at: Time, kind: &'static str, error: ActionError) {
+    pub(crate) fn fail(&mut self, at: Time, kind: ActionKind, error: ActionError) {
         let (count, may_be_data_fault) =
-            self.failures.get(kind).map_or((0, 0), |f| (f.count, f.may_be_data_fault));
+            self.failures.get(&kind).map_or((0, 0), |f| (f.count, f.may_be_data_fault));
         let (count, blamed) = (count.saturating_add(1), u32::from(error.may_be_data_fault));
         let may_be_data_fault = may_be_data_fault.saturating_add(blamed);
         self.failures.insert(kind, ActionFailures { count, may_be_data_fault, at, why: error.why });
@@ -349,8 +349,8 @@ impl LocalState {
                 self.rebuilt = term;
                 (self.failed_recoveries, self.stranded_by) = (0, None);
                 self.wal.on_rebuilt();
-                self.failures.remove("rewind");
-                self.failures.remove("follow");
+                self.failures.remove(&ActionKind::Rewind);
+                self.failures.remove(&ActionKind::Follow);
             }
             (Action::Track { term, address, method }, _) => match method {
                 FollowAction::Stream | FollowAction::Restart => {
@@ -361,7 +361,10 @@ impl LocalState {
             (Action::Cutover { task: CutoverTask::Install | CutoverTask::Uninstall, .. }, _) => {
                 (self.recruited, self.failed_recoveries, self.stranded_by) = (None, 0, None);
                 self.wal.on_replaced();
-                self.failures.retain(|kind, _| !["follow", "start", "promote", "recruit"].contains(kind));
+                self.failures.retain(|kind, _| {
+                    ![ActionKind::Follow, ActionKind::Start, ActionKind::Promote, ActionKind::Recruit]
+                        .contains(kind)
+                });
             }
             // A server that had to be killed no longer counts as freshly rebuilt.
             (Action::Fence { .. }, _) => self.rebuilt = Term(0),

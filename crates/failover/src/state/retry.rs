@@ -49,33 +49,95 @@ pub(crate) fn backoff(failures: u32) -> Duration {
     (RETRY_FIRST * (1 << failures.saturating_sub(1).min(8))).min(RETRY_LONGEST)
 }
 
-/// The name under which an action's failures are counted.
+/// The actions whose failures are counted together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ActionKind {
+    Initdb,
+    Start,
+    Fence,
+    Recruit,
+    HandOver,
+    Prepare,
+    FastForward,
+    Promote,
+    Barrier,
+    ChangeRule,
+    Follow,
+    Restart,
+    ResumeReplay,
+    CheckClone,
+    Rewind,
+    Clone,
+    Checkpoint,
+    FollowSource,
+    RebuildFromSource,
+    Stop,
+    Thaw,
+    Retract,
+    Cutover,
+}
+
+impl ActionKind {
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Initdb => "initdb",
+            Self::Start => "start",
+            Self::Fence => "fence",
+            Self::Recruit => "recruit",
+            Self::HandOver => "hand-over",
+            Self::Prepare => "prepare",
+            Self::FastForward => "fast-forward",
+            Self::Promote => "promote",
+            Self::Barrier => "barrier",
+            Self::ChangeRule => "change-rule",
+            Self::Follow => "follow",
+            Self::Restart => "restart",
+            Self::ResumeReplay => "resume-replay",
+            Self::CheckClone => "check-clone",
+            Self::Rewind => "rewind",
+            Self::Clone => "clone",
+            Self::Checkpoint => "checkpoint",
+            Self::FollowSource => "follow-source",
+            Self::RebuildFromSource => "rebuild-from-source",
+            Self::Stop => "stop",
+            Self::Thaw => "thaw",
+            Self::Retract => "retract",
+            Self::Cutover => "cutover",
+        }
+    }
+}
+
 #[must_use]
-pub fn kind_of(action: &Action) -> &'static str {
+pub fn kind_of(action: &Action) -> ActionKind {
     match action {
-        Action::Initdb => "initdb",
-        Action::StartDisconnected => "start",
-        Action::Fence { .. } => "fence",
-        Action::Recruit { .. } => "recruit",
-        Action::HandOver { .. } => "hand-over",
-        Action::Prepare { .. } => "prepare",
-        Action::FastForward { .. } => "fast-forward",
-        Action::Promote { .. } => "promote",
-        Action::Barrier { .. } => "barrier",
-        Action::ChangeRule { .. } => "change-rule",
-        Action::Follow { .. } => "follow",
-        Action::Restart { .. } => "restart",
-        Action::ResumeReplay => "resume-replay",
-        Action::CheckClone { .. } => "check-clone",
-        Action::Rewind { .. } => "rewind",
-        Action::Clone { .. } => "clone",
-        Action::Checkpoint { .. } => "checkpoint",
-        Action::Track { method: FollowAction::Stream | FollowAction::Restart, .. } => "follow-source",
-        Action::Track { method: FollowAction::Rewind | FollowAction::Clone, .. } => "rebuild-from-source",
-        Action::Stop => "stop",
-        Action::Cutover { task: CutoverTask::Uninstall | CutoverTask::Thaw, .. } => "thaw",
-        Action::Cutover { task: CutoverTask::Retract, .. } => "retract",
-        Action::Cutover { .. } => "cutover",
+        Action::Initdb => ActionKind::Initdb,
+        Action::StartDisconnected => ActionKind::Start,
+        Action::Fence { .. } => ActionKind::Fence,
+        Action::Recruit { .. } => ActionKind::Recruit,
+        Action::HandOver { .. } => ActionKind::HandOver,
+        Action::Prepare { .. } => ActionKind::Prepare,
+        Action::FastForward { .. } => ActionKind::FastForward,
+        Action::Promote { .. } => ActionKind::Promote,
+        Action::Barrier { .. } => ActionKind::Barrier,
+        Action::ChangeRule { .. } => ActionKind::ChangeRule,
+        Action::Follow { .. } => ActionKind::Follow,
+        Action::Restart { .. } => ActionKind::Restart,
+        Action::ResumeReplay => ActionKind::ResumeReplay,
+        Action::CheckClone { .. } => ActionKind::CheckClone,
+        Action::Rewind { .. } => ActionKind::Rewind,
+        Action::Clone { .. } => ActionKind::Clone,
+        Action::Checkpoint { .. } => ActionKind::Checkpoint,
+        Action::Track { method: FollowAction::Stream | FollowAction::Restart, .. } => {
+            ActionKind::FollowSource
+        }
+        Action::Track { method: FollowAction::Rewind | FollowAction::Clone, .. } => {
+            ActionKind::RebuildFromSource
+        }
+        Action::Stop => ActionKind::Stop,
+        Action::Cutover { task: CutoverTask::Uninstall | CutoverTask::Thaw, .. } => ActionKind::Thaw,
+        Action::Cutover { task: CutoverTask::Retract, .. } => ActionKind::Retract,
+        Action::Cutover { .. } => ActionKind::Cutover,
     }
 }
 
@@ -130,12 +192,12 @@ pub(crate) fn preempts(action: &Action, running: &Action) -> bool {
 pub(crate) fn interrupts_checkpoint(
     action: &Action,
     running: &Action,
-    failures: &BTreeMap<&str, ActionFailures>,
+    failures: &BTreeMap<ActionKind, ActionFailures>,
 ) -> bool {
     matches!(
         (action, running),
         (Action::ChangeRule { .. }, Action::Checkpoint { .. } | Action::Prepare { .. })
-    ) && !failures.contains_key(kind_of(action))
+    ) && !failures.contains_key(&kind_of(action))
 }
 
 /// Whether the server keeps its upstream during this action.

@@ -6,16 +6,14 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use os::durable;
-use tokio::process::Child;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use crate::command::{ProcessGroupGuard, output};
+use crate::command::output;
+use crate::command::temporary_server::{Isolation, Lifetime, TemporaryServer};
 use crate::config::ServerConfig;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
@@ -26,15 +24,6 @@ use crate::roles::SUPERUSER;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// The limit for all scripts together.
 const LIMIT: Duration = Duration::from_secs(3600);
-const POLL: Duration = Duration::from_millis(50);
-const ISOLATING_SETTINGS: [(&str, &str); 6] = [
-    ("listen_addresses", ""),
-    ("archive_mode", "off"),
-    ("logging_collector", "off"),
-    ("log_destination", "stderr"),
-    ("lc_messages", "C"),
-    ("restart_after_crash", "off"),
-];
 
 /// The scripts for a new database.
 #[derive(Clone, Debug, Default)]
@@ -73,19 +62,16 @@ pub(super) async fn run(
     }
     let work = pg.site.dir.pgdata_new().join("tanist.scripts");
     let mut server = start(pg, config, &work)?;
-    let pid = server.id().and_then(|pid| pid.try_into().ok()).map(Pid::from_raw);
-    let mut group = ProcessGroupGuard(pid);
     let session = async {
-        wait_until_ready(pg, &mut server, &work).await?;
+        if !server.wait_until_ready().await {
+            return Err(server_failure(&server.start_failure()));
+        }
         let ran = run_scripts(pg, config.port, database, scripts, &work).await;
-        // If the server has exited, its status shows that.
-        let _ = pid.map(|pid| kill(pid, Signal::SIGINT));
-        let is_clean = server.wait().await.is_ok_and(|status| status.success());
-        ran.and(is_clean.then_some(()).ok_or_else(|| server_failure("it did not shut down cleanly")))
+        let is_clean = server.shut_down(Signal::SIGINT).await;
+        if is_clean { ran } else { ran.and(Err(server_failure("it did not shut down cleanly"))) }
     };
     let ran = timeout(LIMIT, session).await;
     let ran = ran.map_err(|_| Error::FirstStart(format!("the SQL did not finish in {LIMIT:?}")))?;
-    group.0 = None;
     ran.and(remove_tree(&socket_dir(pg))).and_then(|()| remove_tree(&work))
 }
 
@@ -120,12 +106,12 @@ fn read_script(file: &Path) -> std::io::Result<String> {
     if text.contains('\0') { Err(std::io::Error::other("it contains a zero byte")) } else { Ok(text) }
 }
 
-fn start(pg: &Instance, config: &ServerConfig, work: &Path) -> Result<Child> {
+fn start(pg: &Instance, config: &ServerConfig, work: &Path) -> Result<TemporaryServer> {
     let (pgdata, sockets, owner) = (pg.site.dir.pgdata_new(), socket_dir(pg), pg.site.run_as);
     let [settings, rules, log] = ["postgresql.conf", "pg_hba.conf", "log"].map(|name| work.join(name));
     let declared = config.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let mut text = "include '../postgresql.conf'\n".to_string();
-    text.extend(declared.chain(ISOLATING_SETTINGS).map(|(name, value)| setting_line(name, value)));
+    text.extend(declared.map(|(name, value)| setting_line(name, value)));
     // pg_cron stores the port with each job.
     text += &setting_line("port", &config.port.to_string());
     for (name, path) in [("unix_socket_directories", &sockets), ("hba_file", &rules)] {
@@ -136,27 +122,10 @@ fn start(pg: &Instance, config: &ServerConfig, work: &Path) -> Result<Child> {
     durable::replace(&rules, b"local all all trust\n", owner)?;
     remove_tree(&sockets)?;
     durable::make_dir(&sockets, 0o700, owner)?;
-    let args =
-        ["-D".to_string(), pgdata.display().to_string(), format!("--config_file={}", settings.display())];
-    let mut command = pg.program("postgres", &args);
-    // The log may quote statements with passwords, so it is discarded with the directory.
-    let log = File::create_new(&log).map_err(Error::file("create", &log))?;
-    guard::sys::new_session(&mut command).stdout(Stdio::null()).stderr(log);
-    guard::sys::die_with_parent(&mut command, Signal::SIGQUIT);
-    tokio::process::Command::from(command).spawn().map_err(|why| server_failure(&why.to_string()))
-}
-
-async fn wait_until_ready(pg: &Instance, server: &mut Child, work: &Path) -> Result<()> {
-    let read = |file: PathBuf| fs::read_to_string(file).unwrap_or_default();
-    while !read(pg.site.dir.pgdata_new().join("postmaster.pid")).lines().any(|line| line.trim() == "ready") {
-        if !matches!(server.try_wait(), Ok(None)) {
-            let log = read(work.join("log"));
-            let fatal = log.lines().find_map(|line| line.split_once("FATAL:  "));
-            return Err(server_failure(fatal.map_or("it exited", |(_, why)| why)));
-        }
-        sleep(POLL).await;
-    }
-    Ok(())
+    let postgres = pg.program("postgres", &[format!("--config_file={}", settings.display())]);
+    let mut server = TemporaryServer::new(&pgdata, log, owner);
+    server.start(postgres, Isolation::Private, Lifetime::Owned)?;
+    Ok(server)
 }
 
 async fn run_scripts(

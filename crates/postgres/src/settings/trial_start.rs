@@ -14,6 +14,7 @@ use os::sync::Mutex;
 use os::{RunAs, durable};
 
 use crate::blocking::off_loop;
+use crate::command::temporary_server::Isolation;
 use crate::command::{self, command};
 use crate::config::capacity::MemoryScope;
 use crate::error::{Error, Result};
@@ -29,15 +30,6 @@ static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 const LIMIT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(5);
 
-/// Overrides that confine the trial to its directory and keep its output parsable.
-const ISOLATING_SETTINGS: [(&str, &str); 6] = [
-    ("log_error_verbosity", "default"),
-    ("log_min_messages", "warning"),
-    ("listen_addresses", ""),
-    ("unix_socket_directories", "."),
-    ("logging_collector", "off"),
-    ("log_destination", "stderr"),
-];
 /// The real server may be running, so the trial gets little memory. `shared_memory` checks the proposed sizes.
 const SMALL_MEMORY: [&str; 3] = ["--shared_buffers=16MB", "--wal_buffers=1MB", "--huge_pages=off"];
 /// The file with the settings that the proposed ones replace.
@@ -78,9 +70,8 @@ pub async fn try_to_start(
             durable::replace(&current_file, text.as_bytes(), owner)?;
         }
         let verdict = run_trial(scope, current.is_some().then_some(current_file.as_path()), |options| {
-            output_within(
-                command(&program, &[], owner, Path::new("/")).args(options).arg("-D").arg(&directory),
-            )
+            let mut postgres = command(&program, &[], owner, Path::new("/"));
+            output_within(postgres.args(options).args(Isolation::Private.options()).arg("-D").arg(&directory))
         });
         remove_tree(&directory)?;
         verdict.map_err(|e| Error::ProgramFailed { program: "postgres", why: e.to_string() })
@@ -97,7 +88,7 @@ fn trial_config(all: &BTreeMap<String, String>, pgdata: &Path) -> String {
         .iter()
         .map(|(name, value)| (name.as_str(), value.as_str()))
         .chain(files)
-        .chain(ISOLATING_SETTINGS);
+        .chain([("unix_socket_directories", ".")]);
     lines.map(|(name, value)| setting_line(name, value)).collect()
 }
 

@@ -2,7 +2,7 @@
 
 use cluster::command::Change;
 use cluster::epoch::{Cutover, CutoverChange, CutoverPlan, CutoverUpdate, Purpose, RestorePlan, UpgradePlan};
-use cluster::operation::Step;
+use cluster::operation::CutoverStep;
 use failover::forecast::ClusterSnapshot;
 
 use crate::base::network::HostIndex;
@@ -55,9 +55,11 @@ impl World {
         let state = self.seen_by(at);
         let Some(operation) = state.cutover_operation() else { return };
         let (id, name) = (operation.id, self.hosts[at].name.clone());
-        let update = match (operation.step, state.cutover.clone()) {
-            (Step::Prepare, Some(cutover)) => self.prepare_cutover(at, &cutover),
-            (Step::Finish, _) if state.is_led_by(&name) => Some(CutoverUpdate::Finished { problem: None }),
+        let update = match (operation.cutover_step(), state.cutover.clone()) {
+            (Some(CutoverStep::Prepare), Some(cutover)) => self.prepare_cutover(at, &cutover),
+            (Some(CutoverStep::Finish), _) if state.is_led_by(&name) => {
+                Some(CutoverUpdate::Finished { problem: None })
+            }
             _ => None,
         };
         if let Some(update) = update.filter(|_| self.reaches_store(at)) {

@@ -115,7 +115,7 @@ pub(super) fn document(api: &ApiState, local: &LocalNode) -> Value {
 
 /// Reads the server's start time from line 3 of `postmaster.pid`.
 fn started(api: &ApiState) -> Value {
-    let file = api.dispatcher.local.site().dir.pgdata().join("postmaster.pid");
+    let file = api.dispatcher.context.local.site().dir.pgdata().join("postmaster.pid");
     let text = std::fs::read_to_string(file).unwrap_or_default();
     text.lines()
         .nth(2)

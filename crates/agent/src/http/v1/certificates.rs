@@ -15,9 +15,9 @@ use crate::http::idempotent::unchanged;
 use crate::http::reply::{
     CommandResult, HttpResult, Request, conflict, done, parse_node, require_membership, submit_refusal,
 };
-use crate::operations::certificates::trust;
-use crate::operations::coordinator::{Coordinator, Waited};
-use crate::operations::members::Members;
+use crate::rotations::certificates::trust;
+use crate::rotations::coordinator::{Coordinator, Waited};
+use crate::rotations::members::Members;
 use crate::rpc::PeerCall;
 use crate::security::certificates::{self, ROTATION_LIMIT};
 
@@ -167,7 +167,7 @@ pub(crate) async fn proxy_certificate(
     let issued = signer.issue_to_proxy(&name).map_err(failed)?;
     let state = api.shared.state();
     let agents = state.members.values().filter(|m| m.has_membership()).map(|m| m.addresses.peers.clone());
-    let server_tls = api.dispatcher.local.pg.config().listens_beyond_loopback();
+    let server_tls = api.dispatcher.context.local.pg.config().listens_beyond_loopback();
     tracing::info!(proxy = %Principal::Proxy(name), "issued a proxy certificate");
     let (certificate, key, authorities) = (issued.certificate, issued.key, all.certificates());
     let rds_ca = state.rds.as_ref().map(|fleet| fleet.policy.ca_file.clone());

@@ -7,17 +7,17 @@ use cluster::operation::{OperationChange, OperationKind};
 
 use super::operations::cancel_restart;
 use super::switchover::cancel_switchover;
+use crate::cutovers::calls;
 use crate::http::ApiState;
 use crate::http::idempotent::unchanged;
 use crate::http::reply::{
     CommandResult, HttpResult, Request, bad_request, done, require_membership, submit, submit_refusal,
 };
-use crate::operations::cutover;
 
 pub(crate) async fn list_operations(api: ApiState, _: Request) -> HttpResult<OperationList> {
     require_membership(&api)?;
     let state = api.store.state();
-    let detail = cutover::progress(&api.dispatcher, &state).await;
+    let detail = calls::progress(&api.dispatcher.cutovers, &state).await;
     let status = |kind: OperationKind| {
         let progress = state.progress(kind)?;
         Some(OperationStatus {

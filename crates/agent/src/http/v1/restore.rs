@@ -7,9 +7,9 @@ use cluster::epoch::{Purpose, RestorePlan};
 
 use super::backups::require_repository;
 use crate::backups::calls;
+use crate::cutovers::plan;
 use crate::http::ApiState;
 use crate::http::reply::{HttpResult, Request, bad_request, coded_refusal, require_membership};
-use crate::operations::cutover_plan;
 
 /// The primary archives its last WAL, and the participants exchange their directories.
 const EXPECTED_PAUSE: Duration = Duration::from_secs(10);
@@ -26,7 +26,7 @@ pub(crate) async fn restore_in_place(
     }
     require_repository(&api.store.state())?;
     let (term, mut cutover) =
-        cutover_plan::plan(dispatcher, Purpose::Restore(RestorePlan::default()), EXPECTED_PAUSE)
+        plan::plan(&dispatcher.context, Purpose::Restore(RestorePlan::default()), EXPECTED_PAUSE)
             .map_err(coded_refusal)?;
     let proposal =
         calls::plan_restore(&dispatcher.backups, &cutover, body.clone()).await.map_err(coded_refusal)?;
@@ -42,7 +42,7 @@ pub(crate) async fn restore_in_place(
     if !body.dry_run {
         cutover.purpose = Purpose::Restore(proposal.plan);
         summary.operation =
-            Some(cutover_plan::start(dispatcher, term, cutover).await.map_err(coded_refusal)?);
+            Some(plan::start(&dispatcher.context, term, cutover).await.map_err(coded_refusal)?);
     }
     Ok(summary)
 }

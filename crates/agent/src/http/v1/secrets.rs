@@ -12,9 +12,9 @@ use crate::http::ApiState;
 use crate::http::reply::{
     CommandResult, HttpResult, Request, conflict, done, refuse, require_membership, submit_refusal,
 };
-use crate::operations::coordinator::{Coordinator, Waited};
-use crate::operations::members::Members;
-use crate::operations::passwords::{primary, states};
+use crate::rotations::coordinator::{Coordinator, Waited};
+use crate::rotations::members::Members;
+use crate::rotations::passwords::{primary, states};
 use crate::rpc::{PeerCall, SecretsCall};
 use crate::secret_rotation::state::SecretSet;
 use crate::secret_rotation::steps::unfinished;

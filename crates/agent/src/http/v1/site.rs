@@ -63,7 +63,7 @@ pub(crate) async fn link_site(api: ApiState, request: Request<LinkBody>) -> Http
         }
         Some(f) => (
             f.source.role.clone(),
-            standby_cluster::password(&api.dispatcher.local, &f.source).map_err(no_link)?,
+            standby_cluster::password(&api.dispatcher.context.local, &f.source).map_err(no_link)?,
         ),
         None => (
             format!("{}_{}", roles::LINKS, asked.name.replace('-', "_")),
@@ -112,7 +112,7 @@ fn describe(
         let hosts = servers.iter().filter_map(|address| split_address(address).ok());
         proxies = hosts.map(|(host, _)| host_port(&host, ours.write_port)).collect();
     }
-    let local = &api.dispatcher.local;
+    let local = &api.dispatcher.context.local;
     let trusted = local.site().dir.secrets().join(server_tls::TRUSTED);
     let authority =
         local.pg.config().listens_beyond_loopback().then(|| std::fs::read_to_string(trusted)).transpose();
@@ -193,7 +193,7 @@ async fn promote(api: &ApiState, asked: &PromoteBody) -> CommandResult {
     let state = api.shared.state();
     let look = match state.standby() {
         Some(follows) => {
-            let password = standby_cluster::password(&api.dispatcher.local, &follows.source);
+            let password = standby_cluster::password(&api.dispatcher.context.local, &follows.source);
             let password =
                 password.map_err(|why| refuse("TAN0695", &why, "Select another member with --api URL"))?;
             probe_source(api, &state, &follows.source, password.reveal()).await?

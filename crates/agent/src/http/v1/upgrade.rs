@@ -4,12 +4,12 @@ use api::requests::CommandOutcome;
 use api::upgrade::{ExtensionUpdate, StartUpgradeBody, UpgradeBody, UpgradeCheck};
 use serde::de::DeserializeOwned;
 
+use crate::cutovers::{calls, plan};
 use crate::http::ApiState;
 use crate::http::reply::{
     CommandResult, HttpResult, Request, bad_request, coded_refusal, done, require_membership,
 };
-use crate::operations::{cutover, cutover_plan};
-use crate::rpc::{CutoverCall, PeerCall, SLOW_CALL_LIMIT, UpgradeCall};
+use crate::rpc::{CutoverCall, SLOW_CALL_LIMIT, UpgradeCall};
 
 const SEE_REFERENCE: &str = "See the HTTP API reference";
 
@@ -52,7 +52,7 @@ pub(crate) async fn update_extension(api: ApiState, request: Request<ExtensionUp
 
 pub(crate) async fn remove_old_data(api: ApiState, _: Request) -> CommandResult {
     require_membership(&api)?;
-    let members = cutover::remove_old_files(&api.dispatcher).await.map_err(coded_refusal)?;
+    let members = calls::remove_old_files(&api.dispatcher.cutovers).await.map_err(coded_refusal)?;
     let changed = !members.is_empty();
     let said = if changed {
         format!("removed the old files from {}", members.join(", "))
@@ -64,8 +64,10 @@ pub(crate) async fn remove_old_data(api: ApiState, _: Request) -> CommandResult 
 
 async fn ask_primary<T: DeserializeOwned>(api: &ApiState, call: UpgradeCall) -> HttpResult<T> {
     require_membership(api)?;
-    let (state, call) = (api.store.state(), PeerCall::Cutover(CutoverCall::Upgrade(call)));
-    let primary = cutover_plan::primary(&state).map_err(coded_refusal)?;
-    let answer = api.dispatcher.call_member_within(&state, &primary.node, &call, SLOW_CALL_LIMIT).await;
+    let state = api.store.state();
+    let primary = plan::primary(&state).map_err(coded_refusal)?;
+    let answer =
+        calls::ask(&api.dispatcher.cutovers, &primary.node, CutoverCall::Upgrade(call), SLOW_CALL_LIMIT)
+            .await;
     answer.map_err(|why| coded_refusal(why.into()))
 }

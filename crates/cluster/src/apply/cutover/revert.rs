@@ -9,20 +9,25 @@ use super::{advance, step_ended};
 use crate::apply::election::begin;
 use crate::command::Command;
 use crate::epoch::{Epoch, RevertUpdate};
-use crate::operation::{Outcome, Step};
+use crate::operation::{CutoverStep, Outcome};
 use crate::protocol::election::Trigger;
 use crate::refused::Result;
 use crate::state::ClusterState;
 
-pub(super) fn update(s: &mut ClusterState, c: &Command, step: Step, update: &RevertUpdate) -> Result<()> {
+pub(super) fn update(
+    s: &mut ClusterState,
+    c: &Command,
+    step: CutoverStep,
+    update: &RevertUpdate,
+) -> Result<()> {
     let epoch = s.epoch().filter(|epoch| epoch.plan.purpose.is_upgrade()).ok_or_else(step_ended)?.clone();
     match (update, step) {
-        (RevertUpdate::Begin { why }, Step::Start) if s.only_participants_hold(&epoch) => {
-            advance(s, Step::Revert);
+        (RevertUpdate::Begin { why }, CutoverStep::Start) if s.only_participants_hold(&epoch) => {
+            advance(s, CutoverStep::Revert);
             s.epochs.last_mut().ok_or_else(step_ended)?.retracted = Some(BTreeSet::new());
             s.cutover_operation_mut().ok_or_else(step_ended)?.set_error(why);
         }
-        (RevertUpdate::Retracted { member }, Step::Revert) if epoch.plan.includes(member) => {
+        (RevertUpdate::Retracted { member }, CutoverStep::Revert) if epoch.plan.includes(member) => {
             let retracted = s.epochs.last_mut().and_then(|last| last.retracted.as_mut());
             let retracted = retracted.ok_or_else(step_ended)?;
             if !retracted.insert(member.clone()) {
@@ -32,7 +37,7 @@ pub(super) fn update(s: &mut ClusterState, c: &Command, step: Step, update: &Rev
                 withdraw(s, c, &epoch)?;
             }
         }
-        (RevertUpdate::Resume, Step::Revert) => advance(s, Step::Start),
+        (RevertUpdate::Resume, CutoverStep::Revert) => advance(s, CutoverStep::Start),
         _ => return Err(step_ended()),
     }
     Ok(())
@@ -41,7 +46,7 @@ pub(super) fn update(s: &mut ClusterState, c: &Command, step: Step, update: &Rev
 /// Begins an election among the old directories. Only the participants are voters, and each has all commits.
 fn withdraw(s: &mut ClusterState, c: &Command, epoch: &Epoch) -> Result<()> {
     if !s.only_participants_hold(epoch) {
-        advance(s, Step::Start);
+        advance(s, CutoverStep::Start);
         return Ok(());
     }
     s.epochs.pop();

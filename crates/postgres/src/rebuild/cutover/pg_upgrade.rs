@@ -7,8 +7,9 @@ use os::sync::Mutex;
 use wal::control_file::ControlFile;
 
 use super::findings::{LINES_MAX, findings, summarize};
-use super::private_server::{PrivateServer, PrivateSockets, isolation};
+use super::private_server::{PrivateServer, PrivateSockets, SMALL_MEMORY};
 use crate::blocking::off_loop;
+use crate::command::temporary_server::Isolation;
 use crate::command::watchdog::{STALL_LIMIT, Watchdog};
 use crate::command::{background, watched};
 use crate::error::{Error, Result};
@@ -76,19 +77,20 @@ impl PgUpgrade<'_> {
     /// The options of the two servers, as environment variables for the shell that `pg_ctl` runs. Releases of
     /// `pg_ctl` from before November 2021 cut their command off after 1,024 bytes.
     fn server_options(&self) -> Result<[(&'static str, String); 2]> {
-        let (mut old, mut new) = (isolation(self.old), isolation(self.new));
+        let mut old = Isolation::Passive { major: self.old.version.major() }.options();
+        let mut new = Isolation::Passive { major: self.new.version.major() }.options();
         // A higher limit that waits for a restart would enter the WAL, and stop the standbys after a rollback.
         let limits = ControlFile::read(self.old_data)?.limits;
         old.extend([
-            format!("max_connections={}", limits.max_connections),
-            format!("max_wal_senders={}", limits.max_wal_senders),
-            format!("max_prepared_transactions={}", limits.max_prepared_transactions),
-            format!("max_locks_per_transaction={}", limits.max_locks_per_transaction),
+            format!("--max_connections={}", limits.max_connections),
+            format!("--max_wal_senders={}", limits.max_wal_senders),
+            format!("--max_prepared_transactions={}", limits.max_prepared_transactions),
+            format!("--max_locks_per_transaction={}", limits.max_locks_per_transaction),
         ]);
         // If the live server has just stopped, a check would start it writable.
-        old.extend(self.live_check.then(|| format!("{UNKNOWN_SETTING}=on")));
-        new.push("archive_mode=off".into());
-        let join = |all: Vec<String>| all.iter().map(|one| format!("--{one}")).join(" ");
+        old.extend(self.live_check.then(|| format!("--{UNKNOWN_SETTING}=on")));
+        new.push("--archive_mode=off".into());
+        let join = |all: Vec<String>| format!("{} {SMALL_MEMORY}", all.join(" "));
         Ok([(OLD_OPTIONS, join(old)), (NEW_OPTIONS, join(new))])
     }
 

@@ -55,7 +55,7 @@ enum StepResult {
 fn name_of(action: &Action) -> &'static str {
     match action {
         Action::Cutover { task, .. } => cutover::name_of(task),
-        _ => failover::retry::kind_of(action),
+        _ => failover::retry::kind_of(action).name(),
     }
 }
 

@@ -24,11 +24,11 @@ pub(crate) struct Members<'a> {
 
 impl<'a> Members<'a> {
     pub fn of(dispatcher: &'a Dispatcher) -> Self {
-        Self { dispatcher, state: dispatcher.store.state(), step_revision: None }
+        Self { dispatcher, state: dispatcher.context.store.state(), step_revision: None }
     }
 
     pub fn me(&self) -> &NodeId {
-        &self.dispatcher.certificates.config.name
+        &self.dispatcher.context.config.name
     }
 
     pub fn names(&self) -> Vec<NodeId> {

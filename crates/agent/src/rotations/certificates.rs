@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api::certificates::HostCertificate;
 use cluster::NodeId;
-use cluster::operation::Step;
+use cluster::operation::RotationStep;
 use failover::operation::Adoption;
 use peers::TrustStore;
 
@@ -30,28 +30,20 @@ pub(super) async fn observe(members: &Members<'_>, ca: &str) -> Result<BTreeMap<
 pub(super) async fn perform(
     members: &Members<'_>,
     ca: &str,
-    step: Step,
+    step: RotationStep,
     nodes: Vec<NodeId>,
 ) -> Result<(), String> {
     let call = match step {
-        Step::Distribute => {
-            let all = TrustStore::load(&members.dispatcher.certificates.config.tls.ca)
-                .map_err(|why| why.to_string())?;
+        RotationStep::Distribute => {
+            let all =
+                TrustStore::load(&members.dispatcher.context.config.tls.ca).map_err(|why| why.to_string())?;
             all.signer(ca).ok_or_else(|| no_key(members.me()))?;
             trust(&all.only(ca))
         }
-        Step::AwaitConfirmation
-        | Step::Prepare
-        | Step::Stop
-        | Step::Stage
-        | Step::Start
-        | Step::Revert
-        | Step::Finish => {
-            return Ok(());
-        }
-        Step::Activate => PeerCall::Renew { by: Some(ca.into()) },
-        Step::Retire => PeerCall::ForgetOthers { but: ca.into() },
-        Step::RollBack => PeerCall::WithdrawCa(ca.into()),
+        RotationStep::AwaitConfirmation => return Ok(()),
+        RotationStep::Activate => PeerCall::Renew { by: Some(ca.into()) },
+        RotationStep::Retire => PeerCall::ForgetOthers { but: ca.into() },
+        RotationStep::RollBack => PeerCall::WithdrawCa(ca.into()),
     };
     members.tell(nodes, call).await
 }

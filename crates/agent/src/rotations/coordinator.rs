@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::command::{Change, Command};
-use cluster::operation::{OPERATION_LEVEL, Operation, OperationChange, OperationKind, Outcome, Step, Update};
+use cluster::operation::{
+    OPERATION_LEVEL, Operation, OperationChange, OperationKind, Outcome, RotationStep, Step, Update,
+};
 use cluster::{ClusterState, NodeId};
 use failover::operation::{Next, coordinator, next};
 use store::SubmitError;
-use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::members::Members;
@@ -25,15 +26,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The iteration limit of `advance`. A rotation takes seven iterations unless members join meanwhile.
 const MOVES_MAX: usize = 16;
 
-/// Prevents the background task and an API request from advancing operations at the same time. The value is
-/// the time at which an error was last recorded.
-static ACTING: Mutex<Option<Instant>> = Mutex::const_new(None);
-
 /// Resumes unfinished operations for as long as the agent runs.
 pub(crate) async fn run(dispatcher: Dispatcher) {
     loop {
-        dispatcher.certificates.shared.periodic.rest(Duration::ZERO).await;
-        for kind in dispatcher.store.state().operations.keys().filter(|kind| !kind.is_cutover()) {
+        dispatcher.context.shared.periodic.rest(Duration::ZERO).await;
+        for kind in dispatcher.context.store.state().operations.keys().filter(|kind| !kind.is_cutover()) {
             Coordinator::new(&dispatcher, *kind).advance().await;
         }
     }
@@ -60,7 +57,7 @@ pub(crate) struct Coordinator<'a> {
 
 impl<'a> Coordinator<'a> {
     pub fn new(dispatcher: &'a Dispatcher, kind: OperationKind) -> Self {
-        let state = dispatcher.store.state();
+        let state = dispatcher.context.store.state();
         let private_state = (state.level < OPERATION_LEVEL)
             .then(|| Arc::new(ClusterState { level: OPERATION_LEVEL, ..(*state).clone() }));
         Self { dispatcher, kind, private_state }
@@ -81,7 +78,7 @@ impl<'a> Coordinator<'a> {
         change: OperationChange,
         store_credentials: Option<PeerCall>,
     ) -> Result<Operation, SubmitError> {
-        let _acting = ACTING.lock().await;
+        let _acting = self.dispatcher.coordinating.lock().await;
         let operation = self.record(change).await?;
         let members = self.members(&operation);
         if let Some(call) = store_credentials
@@ -103,7 +100,7 @@ impl<'a> Coordinator<'a> {
                 *state = Arc::new(state.apply(&command).map_err(SubmitError::Refused)?);
                 state.clone()
             }
-            None => self.dispatcher.store.submit(command).await?,
+            None => self.dispatcher.context.store.submit(command).await?,
         };
         state.operations.get(&self.kind).cloned().ok_or(SubmitError::Unknown)
     }
@@ -135,7 +132,7 @@ impl<'a> Coordinator<'a> {
 
     /// If this agent is the coordinator, runs the operation until it ends or has to wait.
     async fn advance(&mut self) {
-        let Ok(mut recorded) = ACTING.try_lock() else { return };
+        let Ok(mut recorded) = self.dispatcher.coordinating.try_lock() else { return };
         for _ in 0..MOVES_MAX {
             let Some(operation) = self.running().filter(|it| !waits_for_operator(it) && self.coordinates(it))
             else {
@@ -164,7 +161,8 @@ impl<'a> Coordinator<'a> {
         } else {
             passwords::observe(&members, new).await
         };
-        match next(operation, self.me(), &adoption?) {
+        let rotation = operation.rotation().ok_or("the operation is not a rotation")?;
+        match next(rotation, self.me(), &adoption?) {
             Next::Perform(step, nodes) if is_ca => certificates::perform(&members, new, step, nodes).await,
             Next::Perform(step, nodes) => passwords::perform(&members, new, step, nodes).await,
             Next::Record(update) => self.update(operation, update).await,
@@ -193,7 +191,7 @@ impl<'a> Coordinator<'a> {
     }
 
     fn coordinates(&self, operation: &Operation) -> bool {
-        let snapshot = self.dispatcher.certificates.shared.aged();
+        let snapshot = self.dispatcher.context.shared.aged();
         let is_alive = |node: &NodeId| node == self.me() || snapshot.forecast_input().alive(node).is_some();
         coordinator(&self.state(), operation, is_alive) == Some(self.me())
     }
@@ -206,14 +204,14 @@ impl<'a> Coordinator<'a> {
     }
 
     fn state(&self) -> Arc<ClusterState> {
-        self.private_state.clone().unwrap_or_else(|| self.dispatcher.store.state())
+        self.private_state.clone().unwrap_or_else(|| self.dispatcher.context.store.state())
     }
 
     fn me(&self) -> &NodeId {
-        &self.dispatcher.certificates.config.name
+        &self.dispatcher.context.config.name
     }
 }
 
 fn waits_for_operator(operation: &Operation) -> bool {
-    operation.step == Step::AwaitConfirmation && operation.needs_confirmation
+    operation.step == Step::Rotation(RotationStep::AwaitConfirmation) && operation.needs_confirmation
 }

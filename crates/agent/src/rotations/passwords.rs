@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster::operation::Step;
+use cluster::operation::RotationStep;
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId};
 use failover::operation::Adoption;
@@ -34,13 +34,13 @@ pub(super) async fn observe(
 pub(super) async fn perform(
     members: &Members<'_>,
     set: &String,
-    step: Step,
+    step: RotationStep,
     nodes: Vec<NodeId>,
 ) -> Result<(), String> {
     let (tell, primary) =
         (|nodes, call| members.tell(nodes, PeerCall::Secrets(call)), primary(&members.state));
     match step {
-        Step::Distribute => {
+        RotationStep::Distribute => {
             let all = states_during(members, set).await?;
             let (holder, _) =
                 all.iter().find(|(_, has)| has.is_ready_for(set)).ok_or("no member has the new passwords")?;
@@ -50,20 +50,14 @@ pub(super) async fn perform(
             }
             Ok(())
         }
-        Step::AwaitConfirmation
-        | Step::Prepare
-        | Step::Stop
-        | Step::Stage
-        | Step::Start
-        | Step::Revert
-        | Step::Finish => Ok(()),
-        Step::Activate => {
+        RotationStep::AwaitConfirmation => Ok(()),
+        RotationStep::Activate => {
             // The primary goes first, because its roles determine which passwords are valid.
             let (first, rest) = nodes.into_iter().partition(|node| Some(node) == primary);
             tell(first, SecretsCall::Use(set.clone())).await?;
             tell(rest, SecretsCall::Use(set.clone())).await
         }
-        Step::Retire => {
+        RotationStep::Retire => {
             tell(
                 vec![primary.ok_or("the cluster has no primary")?.clone()],
                 SecretsCall::Settle(set.clone()),
@@ -75,7 +69,7 @@ pub(super) async fn perform(
             tell(rest, SecretsCall::Forget(set.clone())).await?;
             tell(last, SecretsCall::Forget(set.clone())).await
         }
-        Step::RollBack => tell(nodes, SecretsCall::Withdraw(set.clone())).await,
+        RotationStep::RollBack => tell(nodes, SecretsCall::Withdraw(set.clone())).await,
     }
 }
 

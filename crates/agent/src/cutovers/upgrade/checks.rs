@@ -1,6 +1,7 @@
 //! Runs the checks that precede a major upgrade, cheapest first: the cluster, every host, and a rehearsal.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::times::millis;
@@ -13,27 +14,26 @@ use futures_util::future::join_all;
 use os::sync::Mutex;
 use postgres::unlogged;
 use postgres::upgrade_check::{self, HostFindings, Needs, Survey};
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::consequences;
 use crate::backups;
-use crate::dispatch::calls::Dispatcher;
-use crate::operations::cutover_plan;
-use crate::rpc::{CutoverCall, PeerCall, SLOW_CALL_LIMIT, UpgradeCall};
+use crate::backups::service::BackupService;
+use crate::base::context::AgentContext;
+use crate::cutovers::plan;
+use crate::rpc::{CutoverCall, PeerCall, SLOW_CALL_LIMIT, UpgradeCall, call_other_member};
 
 /// How long after its end a check can start an upgrade.
 const VALIDITY: Duration = Duration::from_secs(3600);
-/// The checks of a host may take longer than a call can, so each call waits only for `HOST_POLL_LIMIT`.
 const HOST_LIMIT: Duration = Duration::from_secs(600);
-const HOST_POLL_LIMIT: Duration = Duration::from_secs(2);
 const UNLOGGED_SEARCH_LIMIT: Duration = Duration::from_secs(30);
 /// The part of the pause that the rehearsal lacks: the shutdown, the start and the promotion.
 const RESTART_TIME: Duration = Duration::from_secs(1);
 
 pub(super) struct Checks {
     pub request: UpgradeBody,
-    dispatcher: Dispatcher,
+    context: Arc<AgentContext>,
+    backups: Arc<BackupService>,
     upgrade: UpgradePlan,
     report: Mutex<UpgradeCheck>,
     passed: Mutex<Option<(Instant, Premises)>>,
@@ -51,14 +51,21 @@ struct Premises {
 }
 
 impl Checks {
-    pub fn new(dispatcher: Dispatcher, id: u64, from: u32, request: UpgradeBody) -> Self {
+    pub fn new(
+        context: Arc<AgentContext>,
+        backups: Arc<BackupService>,
+        id: u64,
+        from: u32,
+        request: UpgradeBody,
+    ) -> Self {
         let (to, step) = (request.to, Some("checking the cluster".to_string()));
         Self {
             upgrade: UpgradePlan { from, to, pg_bin: request.pg_bin.clone() },
             report: Mutex::new(UpgradeCheck { id, from, to, step, ..UpgradeCheck::default() }),
             passed: Mutex::default(),
             request,
-            dispatcher,
+            context,
+            backups,
         }
     }
 
@@ -83,7 +90,7 @@ impl Checks {
             return Err(CodedError::new(CHECK_EXPIRED, why));
         }
         let (term, plan) = self.plan()?;
-        let operation = Some(cutover_plan::start(&self.dispatcher, term, plan).await?);
+        let operation = Some(plan::start(&self.context, term, plan).await?);
         Ok(UpgradeCheck { operation, ..self.report() })
     }
 
@@ -106,8 +113,8 @@ impl Checks {
     async fn check_cluster(&self) -> Result<(Premises, Survey, Vec<CodedError>), CodedError> {
         let (term, _) = self.plan()?;
         let survey =
-            upgrade_check::survey(&self.dispatcher.local.pg).await.map_err(|why| self.on_this_host(why))?;
-        let snapshot = self.dispatcher.certificates.shared.aged();
+            upgrade_check::survey(&self.context.local.pg).await.map_err(|why| self.on_this_host(why))?;
+        let snapshot = self.context.shared.aged();
         let (mut refusals, mut hosts) =
             (consequences::refusals(&survey, self.upgrade.from, &self.request), Vec::new());
         for (node, member) in snapshot.state.members.iter().filter(|(_, member)| member.has_membership()) {
@@ -125,7 +132,7 @@ impl Checks {
     }
 
     async fn check_hosts(&self, hosts: &[NodeId], survey: &Survey) {
-        let (state, needs) = (self.dispatcher.store.state(), survey.needs());
+        let (state, needs) = (self.context.store.state(), survey.needs());
         let asked: Vec<_> = hosts.iter().map(|node| self.check_host(node, &needs)).collect();
         let answers = join_all(asked).await;
         for (node, answer) in hosts.iter().zip(answers) {
@@ -139,27 +146,30 @@ impl Checks {
     }
 
     async fn check_host(&self, node: &NodeId, needs: &Needs) -> Result<HostFindings, String> {
-        let (check, plan, needs) = (self.report().id, self.upgrade.clone(), Box::new(needs.clone()));
-        let call = PeerCall::Cutover(CutoverCall::Upgrade(UpgradeCall::CheckHost { check, plan, needs }));
-        let (state, began) = (self.dispatcher.store.state(), Instant::now());
-        while began.elapsed() < HOST_LIMIT {
-            let answer = self.dispatcher.call_member_within::<Option<HostFindings>>(
-                &state,
-                node,
-                &call,
-                SLOW_CALL_LIMIT,
-            );
-            if let Some(found) = answer.await? {
-                return Ok(found);
+        let checking = async {
+            if *node == self.context.config.name {
+                return Ok(check_this_host(&self.context, &self.backups, &self.upgrade, needs).await);
             }
-        }
-        Err(format!(
-            "the checks timed out after {HOST_LIMIT:?}. Repeat the command when the host is less busy"
-        ))
+            let call = PeerCall::Cutover(CutoverCall::Upgrade(UpgradeCall::CheckHost {
+                check: self.report().id,
+                plan: self.upgrade.clone(),
+                needs: Box::new(needs.clone()),
+            }));
+            loop {
+                if let Some(found) = call_other_member(&self.context, node, &call, SLOW_CALL_LIMIT).await? {
+                    return Ok(found);
+                }
+            }
+        };
+        timeout(HOST_LIMIT, Box::pin(checking)).await.map_err(|_| {
+            format!(
+                "the checks timed out after {HOST_LIMIT:?}. Repeat the command when the host is less busy"
+            )
+        })?
     }
 
     async fn warnings(&self, survey: &Survey) -> Result<Vec<String>, CodedError> {
-        let (local, shared) = (&self.dispatcher.local, &self.dispatcher.certificates.shared);
+        let (local, shared) = (&self.context.local, &self.context.shared);
         let unlogged = unlogged::find(&local.site().dir, local.pg.config().port, UNLOGGED_SEARCH_LIMIT).await;
         let unlogged = unlogged.map_err(|why| self.on_this_host(why))?.describe();
         let mut warnings = consequences::warnings(survey, &self.upgrade, &shared.aged());
@@ -172,14 +182,14 @@ impl Checks {
     }
 
     async fn rehearse(&self, survey: &Survey) -> Result<(), CodedError> {
-        let (pg, show) = (&self.dispatcher.local.pg, |step: &str| self.show(step.to_string()));
+        let (pg, show) = (&self.context.local.pg, |step: &str| self.show(step.to_string()));
         let rehearsal = upgrade_check::rehearse(pg, &self.upgrade, survey, &show).await;
         let expected = rehearsal.map_err(|why| self.on_this_host(why))? + RESTART_TIME;
-        let hold = cutover_plan::hold_time(&self.dispatcher);
+        let hold = plan::hold_time(&self.context);
         let mut report = self.report.lock();
         (report.expected_pause_ms, report.hold_ms) = (Some(millis(expected)), millis(hold));
-        report.pause_limit_ms = Some(millis(cutover_plan::pause_limit(expected, hold)));
-        if cutover_plan::fits(expected, hold) {
+        report.pause_limit_ms = Some(millis(plan::pause_limit(expected, hold)));
+        if plan::fits(expected, hold) {
             return Ok(());
         }
         let risk = format!(
@@ -198,7 +208,7 @@ impl Checks {
 
     fn plan(&self) -> Result<(Term, CutoverPlan), CodedError> {
         let expected = Duration::from_millis(self.report().expected_pause_ms.unwrap_or_default());
-        cutover_plan::plan(&self.dispatcher, Purpose::Upgrade(self.upgrade.clone()), expected)
+        plan::plan(&self.context, Purpose::Upgrade(self.upgrade.clone()), expected)
     }
 
     fn show(&self, step: String) {
@@ -210,33 +220,19 @@ impl Checks {
     }
 
     fn on_this_host(&self, why: postgres::Error) -> CodedError {
-        on_host(&self.dispatcher.certificates.config.name, &CodedError::of(why))
+        on_host(&self.context.config.name, &CodedError::of(why))
     }
 }
 
-/// Starts this host's part of `check` unless it is running, and waits briefly for its result.
-pub(super) async fn poll_this_host(
-    dispatcher: &Dispatcher,
-    check: u64,
-    plan: UpgradePlan,
-    needs: Needs,
-) -> Option<HostFindings> {
-    static RUNNING: tokio::sync::Mutex<Option<(u64, JoinSet<HostFindings>)>> =
-        tokio::sync::Mutex::const_new(None);
-    let mut running = RUNNING.lock().await;
-    running.take_if(|(id, _)| *id != check);
-    let (_, task) = running.get_or_insert_with(|| (check, JoinSet::new()));
-    if task.is_empty() {
-        let dispatcher = dispatcher.clone();
-        task.spawn(async move { check_this_host(&dispatcher, &plan, &needs).await });
-    }
-    Some(timeout(HOST_POLL_LIMIT, task.join_next()).await.ok()??.unwrap_or_else(HostFindings::failed))
-}
-
-async fn check_this_host(dispatcher: &Dispatcher, plan: &UpgradePlan, needs: &Needs) -> HostFindings {
+pub(super) async fn check_this_host(
+    context: &AgentContext,
+    backups: &Arc<BackupService>,
+    plan: &UpgradePlan,
+    needs: &Needs,
+) -> HostFindings {
     let (found, backups) = tokio::join!(
-        upgrade_check::check_host(&dispatcher.local.pg, plan, needs),
-        backups::epoch::check_upgrade(&dispatcher.backups, plan.to)
+        upgrade_check::check_host(&context.local.pg, plan, needs),
+        backups::epoch::check_upgrade(backups, plan.to)
     );
     let mut found = found.unwrap_or_else(HostFindings::failed);
     found.refusals.extend(backups.err().map(CodedError::of));

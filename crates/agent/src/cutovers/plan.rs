@@ -10,7 +10,7 @@ use cluster::{ClusterState, CodedError, CommandRefusal, MemberId, Term};
 use store::SubmitError;
 
 use crate::base::clock;
-use crate::dispatch::calls::Dispatcher;
+use crate::base::context::AgentContext;
 
 /// The default of the proxy setting `hold.timeout_s`, which applies if no proxy reports its own.
 const DEFAULT_HOLD: Duration = Duration::from_secs(60);
@@ -35,20 +35,20 @@ pub(crate) fn primary(state: &ClusterState) -> Result<&MemberId, CodedError> {
 
 /// Plans a cutover that the cluster would accept now. Changes nothing.
 pub(crate) fn plan(
-    dispatcher: &Dispatcher,
+    context: &AgentContext,
     purpose: Purpose,
     expected_pause: Duration,
 ) -> Result<(Term, CutoverPlan), CodedError> {
-    let snapshot = dispatcher.certificates.shared.aged();
+    let snapshot = context.shared.aged();
     let (state, seen) = (&snapshot.state, snapshot.forecast_input());
     let plan = CutoverPlan {
         purpose,
         source: primary(state)?.clone(),
         partners: failover::cutover::partners(seen),
-        pause_limit_ms: millis(pause_limit(expected_pause, hold_time(dispatcher))),
+        pause_limit_ms: millis(pause_limit(expected_pause, hold_time(context))),
     };
     let term = state.leadership.term;
-    state.apply(&start_command(dispatcher, term, plan.clone())).map_err(|why| refused(&why))?;
+    state.apply(&start_command(context, term, plan.clone())).map_err(|why| refused(&why))?;
     let is_witness = |id: &&MemberId| {
         state.member(id).is_some_and(|member| member.kind == Kind::WalWitness)
             && seen.alive(&id.node).is_some()
@@ -65,9 +65,9 @@ pub(crate) fn plan(
 }
 
 /// Returns the ID of the new operation.
-pub(crate) async fn start(dispatcher: &Dispatcher, term: Term, plan: CutoverPlan) -> Result<u64, CodedError> {
+pub(crate) async fn start(context: &AgentContext, term: Term, plan: CutoverPlan) -> Result<u64, CodedError> {
     let kind = plan.purpose.kind();
-    let started = dispatcher.store.submit(start_command(dispatcher, term, plan)).await;
+    let started = context.store.submit(start_command(context, term, plan)).await;
     match started.map(|state| state.operations.get(&kind).map(|operation| operation.id)) {
         Ok(Some(id)) => Ok(id),
         Err(SubmitError::Refused(why)) => Err(refused(&why)),
@@ -81,8 +81,8 @@ pub(crate) async fn start(dispatcher: &Dispatcher, term: Term, plan: CutoverPlan
 }
 
 /// How long the least patient proxy holds its clients.
-pub(super) fn hold_time(dispatcher: &Dispatcher) -> Duration {
-    let proxies = dispatcher.certificates.shared.proxy_statuses_of(|_| true);
+pub(super) fn hold_time(context: &AgentContext) -> Duration {
+    let proxies = context.shared.proxy_statuses_of(|_| true);
     let times = proxies.iter().map(|proxy| proxy.hold_ms.map_or(DEFAULT_HOLD, Duration::from_millis));
     times.min().unwrap_or(DEFAULT_HOLD)
 }
@@ -108,9 +108,9 @@ pub(super) fn pause_limit(expected: Duration, hold: Duration) -> Duration {
     if fits(expected, hold) { stuck.min(budget(hold)) } else { stuck }
 }
 
-fn start_command(dispatcher: &Dispatcher, term: Term, plan: CutoverPlan) -> Command {
+fn start_command(context: &AgentContext, term: Term, plan: CutoverPlan) -> Command {
     let change = Change::Cutover(CutoverChange::Start { term, plan: Box::new(plan) });
-    Command { at_ms: clock::unix_ms(), by: dispatcher.certificates.config.name.clone(), change }
+    Command { at_ms: clock::unix_ms(), by: context.config.name.clone(), change }
 }
 
 pub(super) fn refused(why: &CommandRefusal) -> CodedError {

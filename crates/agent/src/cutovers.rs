@@ -1,0 +1,11 @@
+//! The work around the pause of a major upgrade or a restore in place.
+//!
+//! An operation starts through `plan`. `jobs` runs the background work of `upgrade` and `restore`, and `calls`
+//! connects the members. All share a [`service::CutoverService`].
+
+pub(crate) mod calls;
+pub(crate) mod jobs;
+pub(crate) mod plan;
+mod restore;
+pub(crate) mod service;
+mod upgrade;

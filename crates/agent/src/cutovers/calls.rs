@@ -1,0 +1,84 @@
+//! Sends and answers the calls between agents about a major upgrade or a restore in place.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::{ClusterState, CodedError, CommandRefusal, NodeId};
+use futures_util::future::join_all;
+use itertools::Itertools;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use super::service::CutoverService;
+use super::{jobs, plan};
+use crate::rpc::{CallResult, CutoverCall, PeerCall, SLOW_CALL_LIMIT, call_other_member, to_answer};
+
+/// The timeout for asking a member for its progress. It is short, because progress is optional.
+const PROGRESS_LIMIT: Duration = Duration::from_millis(250);
+
+/// Answers outside the heartbeat thread, and completes the work even if the caller disconnects.
+pub(crate) async fn answer(service: Arc<CutoverService>, call: CutoverCall) -> CallResult {
+    let runtime = service.context.runtime.clone();
+    let answering = async move {
+        match call {
+            CutoverCall::Progress => to_answer(service.progress.lock().clone()),
+            CutoverCall::RemoveOld { up_to } => {
+                to_answer(service.discard(move |old| old.id() <= up_to && old.is_installed()).await?)
+            }
+            CutoverCall::Upgrade(call) => service.upgrades.answer(call).await,
+        }
+    };
+    runtime.spawn(answering).await.map_err(|why| why.to_string())?
+}
+
+/// Calls a member, which may be this one.
+pub(crate) async fn ask<T: DeserializeOwned>(
+    service: &Arc<CutoverService>,
+    node: &NodeId,
+    call: CutoverCall,
+    limit: Duration,
+) -> Result<T, String> {
+    if *node != service.context.config.name {
+        return call_other_member(&service.context, node, &PeerCall::Cutover(call), limit).await;
+    }
+    let late = |_| format!("the request timed out after {limit:?}, and may still be running");
+    let value = timeout(limit, answer(service.clone(), call)).await.map_err(late)??;
+    serde_json::from_value(value).map_err(|why| why.to_string())
+}
+
+/// Asks the members that have a job what they are doing.
+pub(crate) async fn progress(service: &Arc<CutoverService>, state: &ClusterState) -> Option<String> {
+    let busy: Vec<NodeId> = state.members.keys().filter(|node| jobs::is_busy(state, node)).cloned().collect();
+    let asked = busy.into_iter().map(|node| async move {
+        let doing: String = ask(service, &node, CutoverCall::Progress, PROGRESS_LIMIT).await.ok()?;
+        Some(format!("{node}: {doing}"))
+    });
+    Some(join_all(asked).await.into_iter().flatten().join("; ")).filter(|all| !all.is_empty())
+}
+
+/// Removes the data directories of earlier epochs. Returns the members that had one.
+pub(crate) async fn remove_old_files(service: &Arc<CutoverService>) -> Result<Vec<String>, CodedError> {
+    let failed = |why: String| {
+        let remedy = "Repeat the command when 'tanist status' shows all members running";
+        CodedError::new("TAN1133", format!("could not remove all old files: {why}. {remedy}"))
+    };
+    let state = &*service.context.store.read().await.map_err(|why| failed(why.to_string()))?;
+    if let Some(operation) = state.cutover_operation() {
+        return Err(plan::refused(&CommandRefusal::OperationRunning(operation.kind)));
+    }
+    let Some(epoch) = state.epochs.last() else { return Ok(Vec::new()) };
+    let members = state.members.iter().filter(|(_, member)| member.is_data_member());
+    let nodes: Vec<NodeId> = members.map(|(node, _)| node.clone()).collect();
+    let asked = nodes.into_iter().map(|node| async move {
+        match ask::<bool>(service, &node, CutoverCall::RemoveOld { up_to: epoch.id }, SLOW_CALL_LIMIT).await {
+            Ok(had_files) => Ok(had_files.then(|| node.to_string())),
+            Err(why) => Err(format!("{node}: {why}")),
+        }
+    });
+    let (removed, failures): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().partition_result();
+    if failures.is_empty() {
+        Ok(removed.into_iter().flatten().collect())
+    } else {
+        Err(failed(failures.join("; ")))
+    }
+}
