@@ -6,7 +6,7 @@
 mod routes;
 pub(crate) mod shutdown;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -75,6 +75,10 @@ pub struct Reactor {
     pub lifecycle: Lifecycle,
     reachability: Reachability,
     staleness: RefCell<Staleness>,
+    /// The last `MergedRoutes::witnessed_loss` for which the clients were disconnected.
+    handled_loss: Cell<u64>,
+    /// The last term that had a primary.
+    served_term: Cell<u64>,
 }
 
 /// The handles that all reactor threads share.
@@ -139,6 +143,8 @@ impl Reactor {
                 lifecycle: Lifecycle { stops, ..Lifecycle::default() },
                 reachability: Reachability::default(),
                 staleness: RefCell::default(),
+                handled_loss: Cell::default(),
+                served_term: Cell::default(),
             }
         })
     }

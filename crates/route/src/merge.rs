@@ -57,6 +57,9 @@ pub struct MergedRoutes {
     pub members: Vec<RouteMember>,
     /// The recent terms, for resolving in-doubt commits. Empty while no term is open.
     pub openings: Vec<TermOpening>,
+    /// The latest term in which this proxy saw commits being discarded, or 0. Its clients are disconnected whenever
+    /// this increases, because they may remember rows and generated keys that now mean something else.
+    pub witnessed_loss: u64,
     /// The age of each agent's latest routes at the time of the merge.
     pub heard: BTreeMap<NodeId, Duration>,
     /// How much of the cluster the reachable agents see.
@@ -77,11 +80,13 @@ impl MergedRoutes {
             paused,
             members,
             openings,
+            witnessed_loss,
             heard: _,
             contact: _,
         } = self;
         (cluster, leader, openings) == (&other.cluster, &other.leader, &other.openings)
             && *handover == other.handover
+            && *witnessed_loss == other.witnessed_loss
             && (*term, *phase, *handing_over, *paused)
                 == (other.term, other.phase, other.handing_over, other.paused)
             && members
@@ -142,9 +147,18 @@ pub fn merge(agents: &BTreeMap<NodeId, AgentRoutes>, before: &MergedRoutes) -> M
         paused: best.routes.paused,
         members: best.routes.members.clone(),
         openings: best.routes.openings.clone(),
+        witnessed_loss: witnessed_loss(agents, before),
         heard,
         contact,
     }
+}
+
+/// A loss is known by the election of its term. One that precedes the first routes, or that only an upgraded agent
+/// reports afterward, is old and affects no current client.
+fn witnessed_loss(agents: &BTreeMap<NodeId, AgentRoutes>, before: &MergedRoutes) -> u64 {
+    let reported = agents.values().filter_map(|agent| agent.routes.lossy_term).max().unwrap_or(0);
+    let is_new = before.term != 0 && progress(before.term, before.phase) < progress(reported, Phase::Open);
+    if is_new { reported } else { before.witnessed_loss }
 }
 
 /// Detects that the cluster's term has gone backward, as after a restore of the whole cluster. If a majority
@@ -225,12 +239,25 @@ mod tests {
             paused: false,
             members: ["n1", "n2", "n3"].map(|n| member(n, role(n))).into(),
             openings: vec![TermOpening { term, timeline: 2, next_xid: Some(term * 100), survives: true }],
+            lossy_term: None,
         };
         (node(from), AgentRoutes { routes, age: Duration::from_millis(age_ms) })
     }
 
     fn open(from: &str, term: u64, leader: &str, age_ms: u64) -> (NodeId, AgentRoutes) {
         agent_routes(from, term, Phase::Open, leader, age_ms)
+    }
+
+    #[test]
+    fn loss_counts_only_if_the_proxy_knew_the_cluster_before_its_term_opened() {
+        let witnessed = |term, phase| {
+            let (name, mut agent) = open("n1", 6, "n1", 0);
+            agent.routes.lossy_term = Some(5);
+            merge(&[(name, agent)].into(), &MergedRoutes { term, phase, ..MergedRoutes::default() })
+                .witnessed_loss
+        };
+        assert_eq!([witnessed(4, Phase::Open), witnessed(5, Phase::Revoking)], [5, 5]);
+        assert_eq!([witnessed(0, Phase::Revoking), witnessed(5, Phase::Open)], [0, 0]);
     }
 
     fn resigned(from: &str, term: u64, leader: &str, age_ms: u64) -> (NodeId, AgentRoutes) {

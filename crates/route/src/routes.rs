@@ -53,6 +53,9 @@ pub struct Routes {
     /// The recent terms, oldest first. Empty until the current term is open, because in-doubt commits cannot
     /// be resolved before then.
     pub openings: Vec<TermOpening>,
+    /// The latest term that may have begun without some acknowledged commits. No session may continue into it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lossy_term: Option<u64>,
 }
 
 /// What a proxy needs to move sessions to the next primary.
@@ -237,6 +240,7 @@ pub fn routes(
         has_quorum: Some(voters().filter(|(node, _)| is_heard(node)).count() * 2 > voters().count()),
         members: registered.map(|(n, m)| member(state, n, m, reports.get(n), leading, final_lsn)).collect(),
         openings: if leadership.phase == Phase::Open { openings(state) } else { Vec::new() },
+        lossy_term: state.last_lossy_term().map(|term| term.0),
     };
     if let Some(observers) = Observers::of(state, reports) {
         rds::complete(&mut routes, &observers);
@@ -365,10 +369,12 @@ impl Routes {
             has_quorum: _,
             members,
             openings,
+            lossy_term,
         } = self;
         (cluster, from, leader, openings) == (&other.cluster, &other.from, &other.leader, &other.openings)
             && (*term, *phase, *since_ms) == (other.term, other.phase, other.since_ms)
             && *handover == other.handover
+            && *lossy_term == other.lossy_term
             && (*handing_over, *paused) == (other.handing_over, other.paused)
             && members
                 .iter()

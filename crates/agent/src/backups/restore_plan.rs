@@ -118,6 +118,8 @@ fn consequences(
             state.cluster
         ),
         "Clients are disconnected, and unlogged tables are emptied.".into(),
+        "Sequences repeat the values that they have issued since the target.".into(),
+        "Roles and privileges are restored too: old passwords and dropped roles return.".into(),
         format!(
             "The discarded history is archived as timeline {current}. 'tanist restore --undo' returns to it for at \
              least {UNDO_HOURS} hours."

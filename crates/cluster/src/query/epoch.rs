@@ -1,12 +1,14 @@
 //! Questions about the current epoch and a cutover in progress.
 
 use crate::epoch::{Epoch, Purpose, UpgradePlan};
+use crate::history::reason::Reason;
 use crate::member::{Member, MemberState};
 use crate::mutant::{Mutant, on};
 use crate::operation::{CutoverStep, Operation};
+use crate::protocol::election::Trigger;
 use crate::report::{ServerReport, ServerState};
 use crate::state::ClusterState;
-use crate::types::Timeline;
+use crate::types::{Term, Timeline};
 
 impl ClusterState {
     /// The latest epoch, unless the cluster has since taken its history from another cluster.
@@ -24,6 +26,20 @@ impl ClusterState {
             Purpose::Upgrade(upgrade) => Some(upgrade),
             Purpose::Restore(_) => None,
         })
+    }
+
+    /// The latest term that may have begun without some acknowledged commits: after a restore in place, a forced
+    /// failover, or the loss of a primary with durability `async`.
+    #[must_use]
+    pub fn last_lossy_term(&self) -> Option<Term> {
+        let event = self.history.iter().rfind(|event| match &event.reason {
+            Reason::EpochBegan(purpose) => !purpose.is_upgrade(),
+            Reason::TermBegan { trigger: Trigger::Operator { accept_loss: lost, .. }, .. }
+            | Reason::NewStoreForced { dead: lost, .. } => !lost.is_empty(),
+            Reason::MayBeLost { .. } => true,
+            _ => false,
+        })?;
+        Some(event.term)
     }
 
     /// The running major upgrade or restore in place. It outlasts `cutover`, which ends when the epoch begins.

@@ -29,6 +29,8 @@ pub enum ClientSignal {
     CheckLiveness = 128,
     /// Send the client a heartbeat, or disconnect it if the proxy is cut off from the cluster.
     Heartbeat = 256,
+    /// Disconnect now, because the cluster has discarded commits.
+    HistoryChanged = 512,
     /// Poll again, because something that the client waits for may be ready.
     Wake = 8,
 }

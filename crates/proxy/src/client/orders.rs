@@ -20,6 +20,10 @@ impl Client {
             self.send_diagnostic(cx, &Diagnostic::fatal("57P01", ADMIN_SHUTDOWN_MESSAGE));
             return Err(SessionEnd);
         }
+        if self.control.take(ClientSignal::HistoryChanged) {
+            self.send_diagnostic(cx, &history_changed());
+            return Err(SessionEnd);
+        }
         self.leaving |= self.control.take(ClientSignal::Drain);
         if self.control.take(ClientSignal::ServerDemoted) {
             let kept = |s: &PooledServer| {
@@ -101,4 +105,14 @@ impl Client {
             }
         }
     }
+}
+
+/// Drivers and pools reconnect after the SQLSTATE of a server shutdown.
+pub(super) fn history_changed() -> Diagnostic<'static> {
+    Diagnostic::fatal(
+        "57P01",
+        "terminating connection because committed transactions may have been discarded",
+    )
+    .detail("TAN0854: the database was restored to an earlier state, or a failover may have lost commits.")
+    .hint("Reconnect, and read any cached rows and generated keys again.")
 }

@@ -257,6 +257,9 @@ impl Relay {
         if self.control.take(ClientSignal::Cancel) {
             cancel::forward(&self.server, &self.control);
         }
+        if self.control.take(ClientSignal::HistoryChanged) {
+            return Some(super::orders::history_changed());
+        }
         // A stream has no transaction boundary to wait for, so a drain ends it at once.
         if self.control.take(ClientSignal::End) | self.control.take(ClientSignal::Drain) {
             return Some(Diagnostic::fatal("57P01", ADMIN_SHUTDOWN_MESSAGE));

@@ -24,6 +24,10 @@ impl Reactor {
 
     /// Rebuilds the routing table from the agents' routes.
     pub fn follow(self: &Rc<Self>, merged: &MergedRoutes) {
+        if self.handled_loss.replace(merged.witnessed_loss) < merged.witnessed_loss {
+            tracing::warn!("TAN0854: disconnecting all clients, because commits may have been discarded");
+            self.frontend.order(ClientSignal::HistoryChanged, |_| true);
+        }
         let now = Instant::now();
         self.staleness.borrow_mut().note(&merged.members, now);
         let (cut_off, staleness) = (self.reachability.cut_off(), self.staleness.borrow().clone());
@@ -33,6 +37,10 @@ impl Reactor {
 
     /// Installs a routing table, and notifies pools and clients if it has changed.
     pub fn set_routing(self: &Rc<Self>, routing: Routing) {
+        if routing.primary.is_some() && self.served_term.replace(routing.term) != routing.term {
+            // The new primary may run another version of PostgreSQL.
+            self.pooler.pools().iter().for_each(|pool| pool.share.parameters.clear());
+        }
         let old = self.pooler.routing.replace(routing);
         let (changed, holds) = {
             let new = self.pooler.routing.borrow();

@@ -123,6 +123,7 @@ impl MockAgents {
                 paused: false,
                 members: self.agents.iter().map(member).collect(),
                 openings: Vec::new(),
+                lossy_term: None,
             };
             change(&mut routes);
             let (body, subscribers) = (Bytes::from(routes.to_bytes()), agent.subscribers.clone());
