@@ -62,7 +62,7 @@ pub use replication::slot_copies::{LogicalSlot, SlotCopies};
 pub use replication::slots::SlotNeed;
 pub use replication::source::{SourceConnector, SourceCredentials, split_address};
 pub use replication::sync_standbys::SyncStandbys;
-pub use replication::{restartpoint, warming};
+pub use replication::{consumers, restartpoint, warming};
 pub use secrets::{Keyring, Secrets};
 pub use server::LocalServer;
 pub use settings::ConfigManager;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::election_state::{PendingPromotion, RebuildMethod};
-use cluster::operation::{CutoverStep, OperationKind};
+use cluster::epoch::Purpose;
 use cluster::report::{Progress, RecruitReply};
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Lineage, Lsn, MemberId, Position, SyncRule, Term, Time};
@@ -284,13 +284,14 @@ impl ActionContext {
             moving = drain => moving,
         };
         let _paused = self.local.archiver.pause_archiver();
-        let is_upgrade = self
-            .view
-            .state()
-            .running_operation(OperationKind::MajorUpgrade)
-            .is_some_and(|running| running.cutover_step() == Some(CutoverStep::Stop));
-        let end = self.local.lifecycle.shut_down_for_handover(HAND_OVER_LIMIT, is_upgrade).await?;
-        let restarts = is_upgrade && self.view.state().leadership.target.is_none();
+        let state = self.view.state();
+        let cutover = match &state.cutover {
+            Some(cutover) if state.is_cutting_over() => Some(&cutover.plan.purpose),
+            _ => None,
+        };
+        let end = self.local.lifecycle.shut_down_for_handover(HAND_OVER_LIMIT, cutover).await?;
+        let restarts =
+            cutover.is_some_and(Purpose::is_upgrade) && self.view.state().leadership.target.is_none();
         if let Some(sessions) = moving.filter(|_| restarts && end.is_some()) {
             self.local.lifecycle.expect_return(sessions, term.next());
         }

@@ -4,7 +4,7 @@ use crate::epoch::{Epoch, Purpose, UpgradePlan};
 use crate::history::reason::Reason;
 use crate::member::{Member, MemberState};
 use crate::mutant::{Mutant, on};
-use crate::operation::{CutoverStep, Operation};
+use crate::operation::{CutoverStep, Operation, Outcome};
 use crate::protocol::election::Trigger;
 use crate::report::{ServerReport, ServerState};
 use crate::state::ClusterState;
@@ -40,6 +40,20 @@ impl ClusterState {
             _ => false,
         })?;
         Some(event.term)
+    }
+
+    /// Whether a cutover was canceled or rolled back in `term`, or by the command that began it, after the primary
+    /// had been told to stop.
+    #[must_use]
+    pub fn was_cutover_abandoned_in(&self, term: Term) -> bool {
+        let mut recent = self.history.iter().rev().take_while(|event| event.term >= term);
+        recent.any(|event| {
+            let Reason::Operation(kind, Some(Outcome::Canceled | Outcome::RolledBack)) = event.reason else {
+                return false;
+            };
+            let step = self.operations.get(&kind).and_then(Operation::cutover_step);
+            event.term == term && matches!(step, Some(CutoverStep::Stop | CutoverStep::Stage))
+        })
     }
 
     /// The running major upgrade or restore in place. It outlasts `cutover`, which ends when the epoch begins.

@@ -41,6 +41,8 @@ const PASS_OVER_PERIOD: Duration = Duration::from_secs(5);
 const PREFERRED_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for the named candidate while it fetches missing WAL.
 const PREFERRED_FETCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long to wait for a primary that undoes its part of a cutover. Proxies reserve 15 s for a rollback.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this many consecutive terms that failed to open, even diverged members are made initial synchronous
 /// standbys.
 const UNOPENED_TERMS_MAX: usize = 3;
@@ -111,7 +113,38 @@ pub fn ballot(view: &View<'_>) -> Result<Change, WaitReason> {
 
 pub(crate) fn candidate<'a>(view: &View<'_>, all: &'a [Evidence], needed: Position) -> Option<&'a Evidence> {
     let fits = fit(view.state, view.term(), all, needed, |m| may_be_chosen(view, m));
+    if let Some(former) = returning_primary(view) {
+        if let Some(ready) = fits.iter().find(|e| e.member == *former) {
+            return Some(ready);
+        }
+        let has_answered = all.iter().any(|e| e.member == *former && e.promise == view.term());
+        if !has_answered && view.now.since(view.timers.phase_since) < RETURN_TIMEOUT {
+            return None;
+        }
+    }
     best(view.state, &fits, awaits_preferred(view), |member| readiness(view, member))
+}
+
+/// The primary that has stopped only for a cutover which was then abandoned. It keeps its role, because no standby
+/// was checked for its logical slots and its unarchived WAL, as the target of a switchover is.
+fn returning_primary<'a>(view: &View<'a>) -> Option<&'a MemberId> {
+    let state = view.state;
+    let last = state.elections.last()?;
+    if last.opened.is_none() || state.leadership.asked || named(state).is_some() {
+        return None;
+    }
+    let former = &last.leader;
+    let promises = if former.node == view.me.node {
+        &view.me.promises
+    } else {
+        &view.peers.get(&former.node)?.report.promises
+    };
+    if promises.resigned < last.term || !may_be_chosen(view, former) {
+        return None;
+    }
+    // After a cutover that ended before the shutdown, a later crash in the same term is an ordinary failure.
+    let was_rolled_back = promises.resigned_clean && state.was_cutover_abandoned_in(last.term);
+    if was_rolled_back || state.was_cutover_abandoned_in(view.term()) { Some(former) } else { None }
 }
 
 fn readiness(view: &View<'_>, member: &MemberId) -> CandidateReadiness {

@@ -4,10 +4,11 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use cluster::epoch::Purpose;
 use cluster::report::{Progress, ServerReport};
 use cluster::{Lineage, Lsn};
 use guard::activity::shutdown::ShutdownWatch;
-use guard::activity::{Activity, Worker, title};
+use guard::activity::{Activity, Worker};
 use guard::protocol::StartRequest;
 use guard::tree;
 use nix::sys::signal::{Signal, kill};
@@ -24,6 +25,7 @@ use crate::config::{ServerConfig, Upstream, upstream};
 use crate::error::{Error, Result};
 use crate::instance::{FailureTracker, Frozen, Instance, LastSeen, POLL, WalScanner, poll_since};
 use crate::layout::{NodeDir, TRIGGER_FILE, remove_empty_lost_and_found};
+use crate::replication::consumers::{CONFIRMATION_LIMIT, LogicalSenders, is_walsender};
 use crate::replication::slot_copies::SlotCopies;
 use crate::replication::sync_standbys::SyncStandbys;
 use crate::settings::ConfigManager;
@@ -273,16 +275,23 @@ impl Lifecycle {
         Ok(())
     }
 
-    /// Performs the fast shutdown of a switchover. Watches the control file, because the postmaster also
+    /// Performs the fast shutdown of a switchover or a cutover. Watches the control file, because the postmaster also
     /// waits for the archiver and the logger. Returns `None` if the shutdown checkpoint stalled for
     /// `stall_limit` and the server was killed.
     pub async fn shut_down_for_handover(
         &self,
         stall_limit: Duration,
-        is_upgrade: bool,
+        cutover: Option<&Purpose>,
     ) -> Result<Option<WalPosition>> {
+        let is_upgrade = cutover.is_some_and(Purpose::is_upgrade);
+        let mut logical = LogicalSenders::default();
+        if cutover.is_some() {
+            logical = LogicalSenders::find(&self.pg).await?;
+        }
         self.pg.site.guard.signal(SIGINT).await?;
         let _refusal = self.pg.refuse_logins();
+        // A restore discards the changes that the consumers have yet to confirm.
+        logical.end_after(if is_upgrade { CONFIRMATION_LIMIT } else { Duration::ZERO }).await;
         let (pgdata, mut watch) = (self.pg.site.dir.pgdata(), ShutdownWatch::new(stall_limit));
         let (began, walsenders, mut clean) = (Instant::now(), self.pg.processes_titled("walsender"), None);
         while clean.is_none() && !has_stalled(&mut watch, &pgdata) {
@@ -293,8 +302,7 @@ impl Lifecycle {
         // Walsenders send the shutdown checkpoint after the control file records it, and exit once the
         // standby has flushed it (`WalSndDone` in walsender.c).
         let (sent, limit) = (Instant::now(), if is_upgrade { UPGRADE_SENT_LIMIT } else { SENT_LIMIT });
-        let sends = |pid: &i32| title(*pid).is_some_and(|title| title.contains("walsender"));
-        while sent.elapsed() < limit && walsenders.iter().any(sends) {
+        while sent.elapsed() < limit && walsenders.iter().any(is_walsender) {
             poll_since(sent).await;
         }
         self.fence().await?;

@@ -1,5 +1,6 @@
 //! Replication slots, synchronous standbys, and connections to the servers that this one copies.
 
+pub mod consumers;
 pub mod failover_slots;
 pub mod pacing;
 pub mod remote_wal;

@@ -12,8 +12,8 @@ use cluster::epoch::{CutoverPlan, Purpose, UpgradePlan};
 use cluster::{CodedError, NodeId, Term};
 use futures_util::future::join_all;
 use os::sync::Mutex;
-use postgres::unlogged;
 use postgres::upgrade_check::{self, HostFindings, Needs, Survey};
+use postgres::{consumers, unlogged};
 use tokio::time::timeout;
 
 use super::consequences;
@@ -98,7 +98,9 @@ impl Checks {
         let (premises, survey, refusals) = self.check_cluster().await?;
         self.refuse(refusals);
         self.show(format!("trying PostgreSQL {} on every host", self.upgrade.to));
-        self.check_hosts(&premises.hosts, &survey).await;
+        let hosts = self.check_hosts(&premises.hosts, &survey);
+        let ((), slow) = tokio::join!(hosts, consumers::slow_slots(&self.context.local.pg));
+        self.refuse(consequences::slow_consumers(&slow.map_err(|why| self.on_this_host(why))?));
         if !self.report().refusals.is_empty() {
             return Ok(());
         }

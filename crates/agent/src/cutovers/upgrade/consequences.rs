@@ -6,6 +6,7 @@ use api::upgrade::{ExtensionUpdate, UpgradeBody};
 use cluster::CodedError;
 use cluster::epoch::UpgradePlan;
 use itertools::Itertools;
+use postgres::consumers::CONFIRMATION_LIMIT;
 use postgres::upgrade_check::Survey;
 use postgres::upgrade_check::maintenance::KEEPS_STATISTICS_SINCE;
 use postgres::version::TABLE;
@@ -58,6 +59,15 @@ pub(super) fn refusals(survey: &Survey, from: u32, request: &UpgradeBody) -> Vec
         }),
     ];
     all.into_iter().flatten().map(CodedError::of).collect()
+}
+
+pub(super) fn slow_consumers(slots: &[String]) -> Option<CodedError> {
+    let why = format!(
+        "the consumers of the logical slots {} did not confirm a commit within {CONFIRMATION_LIMIT:?}, and the \
+         shutdown would wait for them. Let them catch up and confirm every second, or drop the slots",
+        list(slots)?
+    );
+    Some(CodedError::new("TAN1126", why))
 }
 
 pub(super) fn warnings(survey: &Survey, plan: &UpgradePlan, snapshot: &Snapshot) -> Vec<String> {
