@@ -3,11 +3,13 @@
 use std::path::Path;
 
 use cluster::backup::Repository;
+use wal::control_file::ControlFile;
+use wal::segment::Segment;
 
 use crate::config::{normalized, pgdata_option};
 use crate::error::{Error, Result};
 use crate::pgbackrest::Pgbackrest;
-use crate::process::{self, REQUEST_LIMIT};
+use crate::process::{self, REQUEST_LIMIT, TRANSFER_LIMIT};
 
 /// The prefix of temporary files and stanzas.
 const PROBE: &str = "_tanist-probe-";
@@ -99,6 +101,34 @@ impl Pgbackrest {
         let stanzas = self.stanzas().await?;
         let other = stanzas.first().filter(|_| !stanzas.contains(&self.stanza));
         other.map_or(Ok(()), |stanza| Err(Error::OtherCluster(format!("stanza {stanza}"))))
+    }
+
+    /// Proves that pgBackRest can archive the WAL of the stopped database in `pgdata`, with a repository in the
+    /// directory `scratch`. A release that precedes a version of PostgreSQL may accept its control file, but not its WAL.
+    pub async fn try_archiving(&self, pgdata: &Path, scratch: &Path) -> Result<()> {
+        self.check_version().await?;
+        let control = ControlFile::read(pgdata).map_err(postgres::Error::from)?;
+        let number = control.checkpoint.0 / u64::from(control.segment_bytes);
+        let name = Segment { timeline: control.timeline, number }.file_name(control.segment_bytes);
+        let segment = normalized(&pgdata.join("pg_wal").join(name));
+        for args in
+            [&["stanza-create", "--no-online"][..], &["archive-push", "--compress-type=none", &segment]]
+        {
+            let mut command = process::background(&self.program, 0, self.run_as);
+            command.args([
+                "--no-config",
+                "--stanza=trial",
+                "--log-level-file=off",
+                "--log-level-stderr=error",
+            ]);
+            command.args(["repo1-path", "lock-path"].map(|name| format!("--{name}={}", normalized(scratch))));
+            command.arg(pgdata_option(pgdata)).args(args);
+            if let Err(why) = process::output(command, TRANSFER_LIMIT).await {
+                let major = os::durable::text_if_exists(&pgdata.join("PG_VERSION"))?;
+                return Err(Error::UnsupportedMajor(format!("{} ({why})", major.trim())));
+            }
+        }
+        Ok(())
     }
 
     /// Checks that pgBackRest supports this PostgreSQL version, by creating a stanza in a local directory.

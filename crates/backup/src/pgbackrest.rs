@@ -18,8 +18,6 @@ use crate::process::{self, REQUEST_LIMIT, TRANSFER_LIMIT};
 
 /// The first version with annotations.
 const VERSION_MIN: (u32, u32) = (2, 41);
-/// The first version that supports each later major version of PostgreSQL.
-const VERSION_BY_MAJOR: [(u32, (u32, u32)); 3] = [(16, (2, 46)), (17, (2, 52)), (18, (2, 55))];
 const ERROR_BYTES_MAX: usize = 2000;
 /// pgBackRest warns of these although it handles them, for example after every failover.
 const ROUTINE_WARNINGS: [&str; 4] =
@@ -78,11 +76,6 @@ impl Pgbackrest {
 
     /// Checks that the program exists and is recent enough.
     pub async fn check_version(&self) -> Result<()> {
-        self.check_support(0).await
-    }
-
-    /// As [`Self::check_version`], for a version of PostgreSQL that has no data directory yet.
-    pub async fn check_support(&self, major: u32) -> Result<()> {
         if !self.program.is_absolute() {
             return Err(Error::NotInstalled("it was not found in PATH".into()));
         }
@@ -91,10 +84,6 @@ impl Pgbackrest {
         let printed = process::output(command, REQUEST_LIMIT).await.map_err(Error::NotInstalled)?;
         if version(&printed) < Some(VERSION_MIN) {
             return Err(Error::NotInstalled(format!("found '{}'", printed.trim())));
-        }
-        if VERSION_BY_MAJOR.iter().any(|(first, needed)| major >= *first && version(&printed) < Some(*needed))
-        {
-            return Err(Error::UnsupportedMajor(major.to_string()));
         }
         Ok(())
     }

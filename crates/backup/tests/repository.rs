@@ -139,7 +139,7 @@ fn sendable<T: Send>(future: T) -> T {
 async fn backups_restore_to_each_kind_of_target_and_bad_input_is_refused() {
     let source = Source::create();
     if let Err(why @ Error::UnsupportedMajor(_)) =
-        source.tool.check_support(source.programs.version.major()).await
+        source.tool.try_archiving(&source.node.pgdata(), &source.node.dir().join("trial")).await
     {
         test_support::skip("backups and restores", &why.to_string());
         return;

@@ -9,6 +9,7 @@ use cluster::backup::{Job, Outcome};
 use os::durable;
 use postgres::LocalServer;
 use postgres::blocking::off_loop;
+use postgres::cutover::Workspace;
 use wal::control_file::ControlFile;
 use wal::page::LONG_HEADER;
 
@@ -83,11 +84,11 @@ pub(crate) async fn keep_remaining(local: &LocalServer, state: &ClusterState) ->
     .await
 }
 
-/// Checks that this host can archive the last WAL of the current version, and that of version `major`.
-pub(crate) async fn check_upgrade(service: &Arc<BackupService>, major: u32) -> Result<(), String> {
+/// Checks that this host can archive the last WAL of the current version, and that of the new one in `trial`.
+pub(crate) async fn check_upgrade(service: &Arc<BackupService>, trial: &Workspace) -> Result<(), String> {
     let checked = async {
         let pgbackrest = service.configured().await?;
-        pgbackrest.check_support(major).await?;
+        pgbackrest.try_archiving(&trial.pgdata(), &trial.scratch()).await?;
         if service.store.state().is_led_by(&service.me) {
             service.archive_now().await?;
         }

@@ -232,12 +232,13 @@ pub(super) async fn check_this_host(
     plan: &UpgradePlan,
     needs: &Needs,
 ) -> HostFindings {
-    let (found, backups) = tokio::join!(
-        upgrade_check::check_host(&context.local.pg, plan, needs),
-        backups::epoch::check_upgrade(backups, plan.to)
-    );
-    let mut found = found.unwrap_or_else(HostFindings::failed);
-    found.refusals.extend(backups.err().map(CodedError::of));
+    let (mut found, trial) = match upgrade_check::check_host(&context.local.pg, plan, needs).await {
+        Ok(checked) => checked,
+        Err(why) => return HostFindings::failed(why),
+    };
+    if let Err(why) = backups::epoch::check_upgrade(backups, &trial.workspace).await {
+        found.refusals.push(CodedError::of(why));
+    }
     found
 }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use itertools::Itertools as _;
 
+use crate::command::temporary_server::CauseSearch;
 use crate::rebuild::volumes::{entries, name_of};
 
 /// How many lines of the output, and how many of the report files, are quoted in an error.
@@ -42,12 +43,13 @@ pub(super) fn findings(dir: &Path, depth: u32) -> Vec<String> {
 /// are not quoted.
 fn errors(lines: impl Iterator<Item = String>) -> impl Iterator<Item = String> {
     let (mut database, mut object) = (None, None);
+    let mut search = CauseSearch::default();
     lines.filter_map(move |line| {
         if let Some((_, name)) = line.split_once("connecting to new database ") {
             database = Some(format!("database {name}"));
         }
         let previous = std::mem::replace(&mut object, object_of(&line));
-        let (_, error) = ["ERROR:  ", "FATAL:  "].iter().find_map(|level| line.split_once(level))?;
+        let error = search.read(&line).or_else(|| Some(line.split_once("ERROR:  ")?.1))?;
         Some(database.iter().chain(&previous).map(String::as_str).chain([error]).join(": "))
     })
 }
@@ -78,6 +80,20 @@ Command was: CREATE USER MAPPING OPTIONS (password 'secret')"#;
         let expected =
             ["first", r#"role "app": second"#, r#"database "shop": MATERIALIZED VIEW totals: third"#];
         assert_eq!(errors(log.lines().map(String::from)).collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn invalid_configuration_is_explained_by_the_lines_before_the_fatal_one() {
+        let log = r#"[7] LOG:  starting
+[7] DETAIL:  of no interest
+[7] LOG:  invalid value for parameter "size": 5
+[7] DETAIL:  It must be -1.
+[7] FATAL:  configuration file "x" contains errors"#;
+        let found = errors(log.lines().map(String::from)).join("; ");
+        assert_eq!(
+            found,
+            r#"invalid value for parameter "size": 5; It must be -1; configuration file "x" contains errors"#
+        );
     }
 
     #[test]

@@ -42,7 +42,7 @@ impl PgUpgrade<'_> {
     pub async fn run(&self, pg: &Instance) -> Result<()> {
         let (sockets, owner) = (PrivateSockets::create(pg)?, pg.site.run_as);
         let mut program = background(&self.new.path("pg_upgrade"), 0, owner);
-        program.args(self.arguments(pg, &sockets)).current_dir(self.work).envs(self.server_options()?);
+        program.args(self.arguments(pg, &sockets)?).current_dir(self.work).envs(self.server_options()?);
         program.env("PGOPTIONS", SESSION_OPTIONS).env("PGCTLTIMEOUT", STALL_LIMIT.as_secs().to_string());
         // The lines after the last successful step.
         let complaint = Mutex::new(Vec::new());
@@ -67,11 +67,23 @@ impl PgUpgrade<'_> {
             |line: &String| !line.contains(UNKNOWN_SETTING) && !line.contains("administrator command");
         let causes = found.into_iter().filter(is_cause).unique().take(LINES_MAX);
         let said = causes.chain([summarize(&complaint.lock()), status]);
-        let why = format!(
-            "pg_upgrade failed: {}. Correct the cause, and run the upgrade again",
-            said.filter(|part| !part.is_empty()).join("; ")
-        );
+        let said = said.filter(|part| !part.is_empty()).join("; ");
+        let why = format!("pg_upgrade failed: {said}{}, and run the upgrade again", self.advice(&said));
         Err(Error::Cutover { code: "TAN1103", why })
+    }
+
+    fn advice(&self, said: &str) -> String {
+        // A minor release can add such an option to the catalogs, from which it reaches the dump.
+        if !said.contains("unrecognized parameter \"pg_") {
+            return ". Correct the cause".into();
+        }
+        let [old, new] =
+            [self.old.version, self.new.version].map(|it| format!("{}.{}", it.major(), it.0 % 10_000));
+        format!(
+            ". PostgreSQL {old} stores an option that {new} does not know, as happens if {new} was released earlier. \
+             Install the latest minor release of PostgreSQL {}",
+            self.new.version.major()
+        )
     }
 
     /// The options of the two servers, as environment variables for the shell that `pg_ctl` runs. Releases of
@@ -94,11 +106,13 @@ impl PgUpgrade<'_> {
         Ok([(OLD_OPTIONS, join(old)), (NEW_OPTIONS, join(new))])
     }
 
-    fn arguments(&self, pg: &Instance, sockets: &PrivateSockets) -> Vec<String> {
+    fn arguments(&self, pg: &Instance, sockets: &PrivateSockets) -> Result<Vec<String>> {
         // Paths may contain spaces, so they stay in the command. The backslash is for the shell of `pg_upgrade`.
-        let options = |variable: &str, pgdata: &Path| {
-            let paths = sockets.trust().into_iter().chain([format!("data_directory={}", pgdata.display())]);
-            format!("\\${variable} {}", paths.map(|one| format!("-c '{one}'")).join(" "))
+        let options = |variable: &str, programs: &Programs, pgdata: &Path| -> Result<String> {
+            let mut paths = sockets.trust().to_vec();
+            paths.push(format!("data_directory={}", pgdata.display()));
+            paths.extend(sockets.upgrade_config(programs, pgdata, pg.site.run_as)?);
+            Ok(format!("\\${variable} {}", paths.iter().map(|one| format!("-c '{one}'")).join(" ")))
         };
         let jobs = std::thread::available_parallelism().map_or(1, usize::from).min(JOBS_MAX);
         let mut args = vec![
@@ -109,14 +123,14 @@ impl PgUpgrade<'_> {
             format!("--old-bindir={}", self.old.bin_dir().display()),
             format!("--old-datadir={}", self.old_data.display()),
             format!("--old-port={}", if self.live_check { pg.port() } else { PrivateServer::PORT }),
-            format!("--old-options={}", options(OLD_OPTIONS, self.old_data)),
+            format!("--old-options={}", options(OLD_OPTIONS, self.old, self.old_data)?),
             format!("--new-bindir={}", self.new.bin_dir().display()),
             format!("--new-datadir={}", self.new_data.display()),
             format!("--new-port={}", PrivateServer::PORT),
-            format!("--new-options={}", options(NEW_OPTIONS, self.new_data)),
+            format!("--new-options={}", options(NEW_OPTIONS, self.new, self.new_data)?),
         ];
         args.extend(self.live_check.then(|| "--check".into()));
         args.extend(self.new.differences.upgrade_without_sync.then(|| "--no-sync".into()));
-        args
+        Ok(args)
     }
 }

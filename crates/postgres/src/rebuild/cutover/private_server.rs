@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use os::durable;
+use os::{RunAs, durable};
 use tokio::process::Child;
 use tokio::time::timeout;
 
@@ -17,6 +17,7 @@ use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::layout::remove_tree;
 use crate::programs::Programs;
+use crate::quote::setting_line;
 
 /// The timeout for a start or a shutdown.
 const LIMIT: Duration = Duration::from_secs(120);
@@ -55,6 +56,18 @@ impl PrivateSockets {
         Ok(Self { dir, _watcher })
     }
 
+    /// The setting with which a server reads its configuration in binary upgrade mode, if it needs one. These
+    /// releases reject a `max_slot_wal_keep_size` in a file even if the command line overrides it.
+    pub fn upgrade_config(&self, programs: &Programs, pgdata: &Path, owner: RunAs) -> Result<Option<String>> {
+        if !(170_000..=170_005).contains(&programs.version.0) {
+            return Ok(None);
+        }
+        let file = self.dir.join("upgrade.conf");
+        let own = setting_line("include", &pgdata.join("postgresql.conf").to_string_lossy());
+        durable::replace(&file, (own + "max_slot_wal_keep_size = -1\n").as_bytes(), owner)?;
+        Ok(Some(format!("config_file={}", file.display())))
+    }
+
     /// The settings that admit every role without a password.
     pub fn trust(&self) -> [String; 2] {
         [format!("hba_file={}", self.dir.join("hba").display()), "ssl=off".into()]
@@ -75,6 +88,9 @@ impl PrivateServer {
     pub async fn start(pg: &Instance, programs: &Programs, pgdata: &Path, options: &[&str]) -> Result<Self> {
         let sockets = PrivateSockets::create(pg)?;
         let mut args = sockets.trust().map(|setting| format!("--{setting}")).to_vec();
+        args.extend(
+            sockets.upgrade_config(programs, pgdata, pg.site.run_as)?.map(|setting| format!("--{setting}")),
+        );
         args.extend(options.iter().map(ToString::to_string));
         Self::start_with(pg, programs, pgdata, sockets, &args).await
     }

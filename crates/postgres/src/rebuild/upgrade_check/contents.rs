@@ -31,7 +31,15 @@ const CONTENTS: &str = "SELECT dattablespace::text AS tablespace, provider = 'c'
         SELECT unnest(indcollation) FROM pg_index
         UNION SELECT unnest(partcollation) FROM pg_partitioned_table)) AS uses_icu,
     (SELECT json_object_agg(extname, extversion) FROM pg_extension) AS extensions,
-    ARRAY(SELECT DISTINCT probin FROM pg_proc WHERE oid >= 16384 AND probin <> '') AS libraries,
+    ARRAY(SELECT DISTINCT probin FROM pg_proc WHERE oid >= 16384 AND probin <> ''
+        UNION SELECT plugin::text FROM pg_replication_slots WHERE database = current_database() AND NOT temporary
+            AND current_setting('server_version_num')::int >= 170000) AS libraries,
+    ARRAY(SELECT DISTINCT item[2] || CASE lower(item[1])
+            WHEN 'dictfile' THEN CASE tmplname WHEN 'thesaurus' THEN '.ths' ELSE '.dict' END
+            WHEN 'afffile' THEN '.affix' WHEN 'stopwords' THEN '.stop' WHEN 'synonyms' THEN '.syn' ELSE '.rules' END
+        FROM pg_ts_dict dict JOIN pg_ts_template template ON template.oid = dicttemplate,
+            regexp_matches(dictinitoption, '\\m(dictfile|afffile|stopwords|synonyms|rules) = ''?(\\w+)', 'gi') AS item
+        WHERE dict.oid >= 16384) AS text_search_files,
     (SELECT sum(pg_total_relation_size(oid))::int8 FROM pg_class
         WHERE oid < 16384 AND relkind = 'r' AND relname <> 'pg_largeobject') AS catalog_bytes,
     (SELECT count(*) FROM pg_statistic WHERE starelid >= 16384) AS analyzed_columns
@@ -71,6 +79,7 @@ pub struct Database {
     pub(super) analyzed_columns: u32,
     uses_icu: bool,
     libraries: Vec<String>,
+    text_search_files: Vec<String>,
     tablespace: String,
     catalog_bytes: u64,
 }
@@ -81,6 +90,8 @@ pub struct Database {
 pub struct Needs {
     pub extensions: BTreeSet<String>,
     pub libraries: BTreeSet<String>,
+    /// The files in `tsearch_data` that dictionaries read.
+    pub text_search_files: BTreeSet<String>,
     /// Whether an index or a partition key depends on the sort order of ICU.
     pub icu: bool,
     pub checksums: bool,
@@ -96,6 +107,7 @@ impl Survey {
         for database in &self.databases {
             needs.extensions.extend(database.extensions.keys().cloned());
             needs.libraries.extend(database.libraries.iter().cloned());
+            needs.text_search_files.extend(database.text_search_files.iter().cloned());
             needs.icu |= database.uses_icu;
             *needs.bytes.entry(database.tablespace.clone()).or_default() += database.catalog_bytes;
         }

@@ -1,6 +1,8 @@
 //! Checks that the new version can run the cluster's databases on this host.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::PathBuf;
 
 use cluster::CodedError;
 use cluster::epoch::UpgradePlan;
@@ -19,7 +21,7 @@ use crate::rebuild::space::{self, ClonePart};
 use crate::sql::DATABASE;
 
 /// Distributions split these among several packages.
-const PROGRAMS: [&str; 10] = [
+const PROGRAMS: [&str; 9] = [
     "pg_basebackup",
     "pg_controldata",
     "pg_ctl",
@@ -29,7 +31,6 @@ const PROGRAMS: [&str; 10] = [
     "pg_restore",
     "pg_upgrade",
     "psql",
-    "vacuumdb",
 ];
 /// The catalogs are stored in the new directory, in a dump, and in the copy for the standbys or the rehearsal.
 const CATALOG_COPIES: u64 = 3;
@@ -38,6 +39,7 @@ const WAL_BYTES_MIN: u64 = 64 << 20;
 
 /// The version of a collation with rules of its own, such as Swedish, covers both the algorithm and the data of ICU.
 const INSTALLATION: &str = "SELECT
+    (SELECT setting FROM pg_config WHERE name = 'SHAREDIR') AS share_dir,
     (SELECT json_object_agg(name, default_version) FROM pg_available_extensions) AS default_versions,
     (SELECT max(pg_collation_actual_version(oid)) FROM pg_collation WHERE collname = 'sv-x-icu') AS icu,
     (SELECT max(pg_collation_actual_version(oid)) FROM pg_collation WHERE collprovider = 'c') AS libc,
@@ -68,6 +70,7 @@ impl HostFindings {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Installation {
+    share_dir: PathBuf,
     default_versions: BTreeMap<String, String>,
     icu: Option<String>,
     /// Unknown before PostgreSQL 13.
@@ -77,8 +80,8 @@ struct Installation {
 }
 
 /// Starts the new version with this host's configuration and an empty database, and examines it. The error is a
-/// refusal that prevents the remaining checks.
-pub async fn check_host(pg: &Instance, plan: &UpgradePlan, needs: &Needs) -> Result<HostFindings> {
+/// refusal that prevents the remaining checks. The stopped database is returned for further trials.
+pub async fn check_host(pg: &Instance, plan: &UpgradePlan, needs: &Needs) -> Result<(HostFindings, Scratch)> {
     let programs = pg.site.programs.locate(plan.to, plan.pg_bin.as_deref()).await?;
     if let Some(path) = PROGRAMS.map(|name| programs.path(name)).into_iter().find(|path| !path.is_file()) {
         let why = format!("{} does not exist. Install the package that contains it", path.display());
@@ -110,8 +113,14 @@ pub async fn check_host(pg: &Instance, plan: &UpgradePlan, needs: &Needs) -> Res
             )));
         }
     }
+    for name in &needs.text_search_files {
+        let path = new.share_dir.join("tsearch_data").join(name);
+        if let Err(why) = pg.site.run_as.with_file_permissions(|| File::open(&path)) {
+            refusals.push(missing(format!("could not read the text search file {}: {why}", path.display())));
+        }
+    }
     server.stop().await?;
-    Ok(HostFindings { refusals, default_versions: new.default_versions })
+    Ok((HostFindings { refusals, default_versions: new.default_versions }, scratch))
 }
 
 async fn check_space(pg: &Instance, needs: &Needs) -> Result<()> {

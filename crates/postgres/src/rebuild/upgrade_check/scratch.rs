@@ -11,7 +11,7 @@ use crate::rebuild::cutover::Workspace;
 static IN_USE: Mutex<()> = Mutex::const_new(());
 
 pub struct Scratch {
-    pub(super) workspace: Workspace,
+    pub workspace: Workspace,
     turn: Option<MutexGuard<'static, ()>>,
 }
 
