@@ -2,8 +2,10 @@
 
 mod commits;
 mod damage;
+mod download;
 mod info;
 mod listing;
+mod search;
 
 use cluster::{Lineage, Lsn, Timeline};
 use failover::backup::{Backup, Catalog, Target};

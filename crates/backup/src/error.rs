@@ -14,6 +14,8 @@ pub enum Error {
     Os(#[from] os::Error),
     #[error(transparent)]
     Postgres(#[from] postgres::Error),
+    #[error("{}: {}", .0.code(), .0)]
+    Plan(#[from] failover::backup::PlanError),
     #[error("TAN1010: pgBackRest 2.41 or later is required: {0}. Install the package pgbackrest")]
     NotInstalled(String),
     #[error(

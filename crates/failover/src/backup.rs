@@ -2,6 +2,7 @@
 //!
 //! The agent's backup task calls these functions. No failover decision depends on them.
 
+mod ambiguity;
 mod catalog;
 mod coverage;
 mod damage;
@@ -13,6 +14,7 @@ mod schedule;
 mod tests;
 mod timestamp;
 
+pub use ambiguity::{RestorePoints, check_histories};
 pub use catalog::{Backup, Catalog, Commit, SegmentRange};
 pub use coverage::{BackupStatus, Coverage, Gap, Window};
 pub use damage::Damage;

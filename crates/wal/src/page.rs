@@ -66,6 +66,13 @@ impl WalFormat {
         (page_fits && segment_fits).then_some(Self { magic, sysid, page_bytes, segment_bytes })
     }
 
+    /// The format that the first page of a segment declares.
+    #[must_use]
+    pub fn of_header(header: &[u8; LONG_HEADER]) -> Option<Self> {
+        let (major, _) = MAGIC.iter().find(|(_, magic)| header.starts_with(&magic.to_ne_bytes()))?;
+        Self::new(*major, u64_at(header, 24), u32_at(header, 36), u32_at(header, 32))
+    }
+
     /// Where the page that holds `at` begins.
     #[must_use]
     pub fn page_start(&self, at: u64) -> u64 {

@@ -23,6 +23,7 @@ const CHECKPOINT_SHUTDOWN: u8 = 0x00;
 const CHECKPOINT_ONLINE: u8 = 0x10;
 /// Kind of the record that leaves the rest of its segment empty (`XLOG_SWITCH`).
 const SWITCH: u8 = 0x40;
+const RESTORE_POINT: u8 = 0x70;
 /// Kind of the record that replaces an unfinished one (`XLOG_OVERWRITE_CONTRECORD`).
 const OVERWRITE_CONTRECORD: u8 = 0xD0;
 /// Resource manager of commits and aborts (`RM_XACT_ID`), and the kinds of its records (`XLOG_XACT_*`).
@@ -37,8 +38,12 @@ const RUNNING_XACTS: u8 = 0x10;
 /// Tags of the main data, with a length of one and of four bytes (`XLR_BLOCK_ID_DATA_*`).
 const DATA_SHORT: u8 = 255;
 const DATA_LONG: u8 = 254;
-/// How many bytes after the header are kept.
-const KEPT_BODY: usize = 32;
+/// Tag of a replication origin, which has two bytes and precedes that of the main data (`XLR_BLOCK_ID_ORIGIN`).
+const ORIGIN: u8 = 253;
+/// PostgreSQL counts time from the year 2000.
+const POSTGRES_EPOCH_US: u64 = 946_684_800_000_000;
+/// How many bytes after the header are kept. A restore point needs the most.
+const KEPT_BODY: usize = 80;
 
 pub trait PageSource {
     type Error;
@@ -92,11 +97,36 @@ impl Record {
         if is_list { self.main_data_at(16) } else { None }
     }
 
-    /// Reads a field of a record that has nothing but main data.
+    /// The time of a commit, in Unix microseconds.
+    #[must_use]
+    pub fn commit_time(&self) -> Option<u64> {
+        if self.is_commit() { self.time() } else { None }
+    }
+
+    /// The name of a restore point, and its time in Unix microseconds.
+    #[must_use]
+    pub fn restore_point(&self) -> Option<(&[u8], u64)> {
+        if !self.is(RESTORE_POINT) {
+            return None;
+        }
+        let name = self.main_data()?[8..].split(|byte| *byte == 0).next()?;
+        Some((name, self.time()?))
+    }
+
+    fn time(&self) -> Option<u64> {
+        Some(u64_at(self.main_data()?, 0).wrapping_add(POSTGRES_EPOCH_US))
+    }
+
     fn main_data_at(&self, offset: usize) -> Option<u32> {
-        match self.body[0] {
-            DATA_SHORT => Some(u32_at(&self.body, 2 + offset)),
-            DATA_LONG => Some(u32_at(&self.body, 5 + offset)),
+        Some(u32_at(self.main_data()?, offset))
+    }
+
+    /// The first bytes of the contents of a record that refers to no block.
+    fn main_data(&self) -> Option<&[u8]> {
+        let body = if self.body[0] == ORIGIN { &self.body[3..] } else { &self.body[..] };
+        match body[0] {
+            DATA_SHORT => Some(&body[2..]),
+            DATA_LONG => Some(&body[5..]),
             _ => None,
         }
     }

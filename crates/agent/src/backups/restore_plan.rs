@@ -1,5 +1,7 @@
 //! Plans a restore in place, and says what it would discard.
 
+use std::time::Duration;
+
 use api::backups::RestoreBody;
 use backup::Scope;
 use cluster::epoch::{Epoch, RestorePlan};
@@ -9,10 +11,16 @@ use postgres::cutover::Workspace;
 use postgres::roles::LINKS;
 use postgres::sql::{ANSWER_LIMIT, SqlConnection};
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 
 use super::epoch::check_tablespaces;
 use super::service::{BackupError, BackupResult, BackupService, primary_lineage};
 use crate::base::clock;
+
+/// A longer search for a restore point is left to the operation, because the request would time out.
+const SEARCH_LIMIT: Duration = Duration::from_secs(20);
+const SEARCH_DEFERRED: &str = "The restore first searches the WAL after that backup, and changes nothing unless it \
+    finds the restore point exactly once. A later --backup shortens the search.";
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RestoreProposal {
@@ -61,7 +69,7 @@ pub(super) async fn propose(service: &BackupService, body: &RestoreBody) -> Back
     if matches!(target, Target::Time(_)) && (history != coverage.lineage || !coverage.gaps.is_empty()) {
         pgbackrest.find_commits(&mut catalog, &history, &service.local.site().programs).await?;
     }
-    let found = match catalog.plan(&history, &target, body.backup.as_deref()) {
+    let mut found = match catalog.plan(&history, &target, body.backup.as_deref()) {
         Err(PlanError::TooLate(_)) if abandoned.is_some() && matches!(target, Target::Time(_)) => {
             catalog.plan(&history, &Target::Latest, body.backup.as_deref())?
         }
@@ -76,6 +84,13 @@ pub(super) async fn propose(service: &BackupService, body: &RestoreBody) -> Back
     let newest = coverage.complete().next_back().unwrap_or(&found.backup);
     check_tablespaces(&service.local, &pgbackrest, &newest.label).await?;
     let mut notices = consequences(&state, &found.target, abandoned, marker.timeline);
+    if let Target::Name(name) = &target {
+        let search = pgbackrest.plan_restore_point(&catalog, &history, name, body.backup.as_deref(), &drop);
+        match timeout(SEARCH_LIMIT, search).await {
+            Ok(searched) => found.backup = searched?.backup,
+            Err(_) => notices.push(SEARCH_DEFERRED.into()),
+        }
+    }
     notices.extend(affected_objects(service).await?);
     let plan = RestorePlan {
         target: if let Target::Name(name) = &found.target {
@@ -125,8 +140,12 @@ fn consequences(
              least {UNDO_HOURS} hours."
         ),
     ];
-    if matches!(target, Target::Name(_)) {
-        notices.push("If recovery does not find the restore point, nothing is changed.".into());
+    if let (Target::Time(_), Some(epoch)) = (target, abandoned) {
+        notices.push(format!(
+            "Timeline {} includes commits that an earlier restore discarded. For the state without them, add \
+             --timeline {current}.",
+            epoch.previous.lineage.timeline
+        ));
     }
     notices
 }

@@ -170,7 +170,7 @@ async fn execute(args: &Args, data_dir: &Path) -> Result<(Summary, Outcome)> {
     let pg_bin = args.host.pg_bin.as_deref().map(std::path::absolute).transpose()?;
     let request = Request { source, data_dir: data_dir.to_owned(), pg_bin, host, pause: args.pause };
     Ok(if args.dry_run {
-        restore::dry_run(&request).await?
+        restore::dry_run(&request, &report).await?
     } else {
         restore::start(&request, &report).await?
     })

@@ -1,8 +1,10 @@
 //! The contents of a repository, as the driver of pgBackRest reads them.
 
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use cluster::{Lineage, Lsn, Timeline};
 
@@ -127,6 +129,36 @@ impl Catalog {
     pub fn lineage(&self, timeline: Option<Timeline>) -> Lineage {
         let timeline = timeline.or_else(|| self.timelines().max()).unwrap_or_default();
         self.history(timeline).cloned().unwrap_or(Lineage { ancestors: Vec::new(), timeline })
+    }
+
+    /// The other histories that have archived WAL which `lineage` lacks, newest first, each with the position at
+    /// which it parts from `lineage`.
+    #[must_use]
+    pub fn other_histories(&self, lineage: &Lineage) -> Vec<(Lineage, Lsn)> {
+        let mut found = Vec::new();
+        for timeline in self.timelines().collect::<BTreeSet<_>>().into_iter().rev() {
+            let other = self.lineage(Some(timeline));
+            let Some(common) = lineage.ancestors.iter().rfind(|branch| other.contains(branch.timeline))
+            else {
+                continue;
+            };
+            let fork = other.end_of(common.timeline).map_or(common.end, |end| end.min(common.end));
+            let reaches_fork =
+                |range: &SegmentRange| range.timeline == timeline && range.last >= self.segment_of(fork);
+            if timeline != lineage.timeline && self.segments.iter().any(reaches_fork) {
+                found.push((other, fork));
+            }
+        }
+        found
+    }
+
+    /// The files from which recovery along `lineage` reads `range`, each with the position at which it ends.
+    #[must_use]
+    pub fn segment_files(&self, lineage: &Lineage, range: &Range<Lsn>) -> Vec<(String, Lsn)> {
+        let numbers = self.segment_of(range.start)..self.segment_of(range.end);
+        numbers
+            .map(|n| (self.segment_name(self.file_timeline(lineage, n), n), self.start_of(n + 1)))
+            .collect()
     }
 
     /// The file name of a segment.

@@ -90,6 +90,15 @@ pub enum PlanError {
     Abandoned(String, Timeline),
     #[display("timeline {_0} does not exist in the repository; omit --timeline to use the newest one")]
     NoSuchTimeline(Timeline),
+    /// The name, and the label of the backup after which it was searched for.
+    #[display(
+        "restore point '{_0}' was not found in the WAL archived after backup {_1}. Check its name and its --timeline; \
+         if it is recent, run 'SELECT pg_switch_wal()' on the source and try again"
+    )]
+    NoSuchPoint(String, String),
+    /// The states that the target fits, and how to choose among them.
+    #[display("{_0}")]
+    Ambiguous(String),
 }
 
 impl core::error::Error for PlanError {}
@@ -104,6 +113,8 @@ impl PlanError {
             Self::MissingWal(_) => "TAN1006",
             Self::Damaged(_) | Self::ChecksumErrors(_) => "TAN1008",
             Self::Abandoned(..) | Self::NoSuchTimeline(_) => "TAN1007",
+            Self::NoSuchPoint(..) => "TAN1022",
+            Self::Ambiguous(_) => "TAN1009",
         }
     }
 }
@@ -141,7 +152,7 @@ fn is_name(text: &str) -> bool {
 }
 
 /// Whether `text` looks like a mistyped time, LSN or `latest`. It must not be taken for a restore point,
-/// because a missing one is detected only at the end of recovery.
+/// because a missing one is detected only after all WAL has been read.
 fn resembles_other_target(text: &str) -> bool {
     const CALENDAR: &str = "january february march april may june july august september october november \
                             december monday tuesday wednesday thursday friday saturday sunday utc gmt";
@@ -178,8 +189,8 @@ fn is_label(text: &str) -> bool {
 impl Catalog {
     /// Plans a restore along the timeline history `lineage`. If `label` is given, it selects the backup.
     ///
-    /// Only recovery can tell whether a restore point exists. If the archive's last commit is unknown, it is
-    /// also left to recovery to check that a commit follows the target time.
+    /// Only the WAL can tell whether a restore point exists. If the archive's last commit is unknown, it is
+    /// left to recovery to check that a commit follows the target time.
     pub fn plan(
         &self,
         lineage: &Lineage,

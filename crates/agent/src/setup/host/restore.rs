@@ -58,15 +58,11 @@ pub enum Outcome {
 }
 
 /// Makes every check of [`start`], and changes nothing.
-pub async fn dry_run(request: &Request) -> Result<(Summary, Outcome), HostError> {
+pub async fn dry_run(request: &Request, report: Report<'_>) -> Result<(Summary, Outcome), HostError> {
     if Record::exists(&request.data_dir) {
         return Err(restore_in_progress(&request.data_dir));
     }
-    let mut summary = check(request).await?.summary();
-    if summary.is_restore_point {
-        summary.notices.push("A dry run does not check that the restore point exists.".into());
-    }
-    Ok((summary, Outcome::Planned))
+    Ok((check(request, report).await?.summary(), Outcome::Planned))
 }
 
 /// Restores to the recovery target, then pauses or completes the restore, as requested. After an error, the
@@ -89,10 +85,11 @@ pub async fn start(request: &Request, report: Report<'_>) -> Result<(Summary, Ou
             if let Some(work) = other {
                 // Validate the new request first, so that a mistyped command does not discard the earlier
                 // restore's files.
-                Source::plan(&request.source, &request.data_dir, request.pg_bin.as_deref(), false).await?;
+                Source::plan(&request.source, &request.data_dir, request.pg_bin.as_deref(), false, report)
+                    .await?;
                 work.discard().await?;
             }
-            let source = check(request).await?;
+            let source = check(request, report).await?;
             Workspace::recover(&request.data_dir, source, request.pause, request.host.clone(), report).await?
         }
     };
@@ -136,14 +133,14 @@ pub async fn discard_unfinished(data_dir: &Path) -> Result<(), HostError> {
     work.discard().await
 }
 
-async fn check(request: &Request) -> Result<Source, HostError> {
+async fn check(request: &Request, report: Report<'_>) -> Result<Source, HostError> {
     source::parse(&request.source)?;
     check_directory(&request.data_dir)?;
     if let Some(NewHost { layout, cluster, name }) = &request.host {
         layout.must_be_free()?;
         paths::server_dir(&plan_cluster(layout, cluster, (name, Kind::Data), None)?.0)?;
     }
-    Source::examine(&request.source, &request.data_dir, request.pg_bin.as_deref()).await
+    Source::examine(&request.source, &request.data_dir, request.pg_bin.as_deref(), report).await
 }
 
 /// Fails unless `data_dir` contains only prepared volumes and empty directories.

@@ -99,7 +99,7 @@ async fn stage(config: &HostConfig, section: &RestoreSection) -> Result<Staged, 
             if let Some(work) = other {
                 work.discard().await?;
             }
-            let source = Source::examine(section, &config.data_dir, Some(pg_bin)).await?;
+            let source = Source::examine(section, &config.data_dir, Some(pg_bin), &report).await?;
             Workspace::recover(&config.data_dir, source, false, None, &report).await?
         }
     };

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use backup::{Pgbackrest, Scope, Tablespace};
+use backup::{Pgbackrest, Report, Scope, Tablespace};
 use cluster::Timeline;
 use cluster::backup::{BackupSettings, Repository};
 use failover::backup::{PlanError, RestorePlan, Target, Timestamp};
@@ -26,6 +26,8 @@ const PROCESSES_MAX: u32 = 8;
 pub(crate) struct Source {
     pub section: RestoreSection,
     pub stanza: String,
+    /// The target as it was given. In `plan`, a restore point has become a position.
+    pub target: Target,
     pub plan: RestorePlan,
     pub tablespaces: Vec<Tablespace>,
     pub pg_bin: PathBuf,
@@ -38,14 +40,15 @@ impl Source {
         section: &RestoreSection,
         data_dir: &Path,
         pg_bin: Option<&Path>,
+        report: Report<'_>,
     ) -> Result<Self, HostError> {
-        Self::plan(section, data_dir, pg_bin, true).await
+        Self::plan(section, data_dir, pg_bin, true, report).await
     }
 
     /// Plans the restore of `record` again, from the same backup, because some of its files have been copied.
-    pub async fn resume(record: &Record, data_dir: &Path) -> Result<Self, HostError> {
+    pub async fn resume(record: &Record, data_dir: &Path, report: Report<'_>) -> Result<Self, HostError> {
         let section = RestoreSection { backup: Some(record.summary.backup.clone()), ..record.source.clone() };
-        Self::plan(&section, data_dir, Some(&record.pg_bin), false).await
+        Self::plan(&section, data_dir, Some(&record.pg_bin), false, report).await
     }
 
     /// Plans a restore. The destination directories are checked only if `is_new` is set.
@@ -54,6 +57,7 @@ impl Source {
         data_dir: &Path,
         pg_bin: Option<&Path>,
         is_new: bool,
+        report: Report<'_>,
     ) -> Result<Self, HostError> {
         let (target, staging) = (parse(section)?.1, node_dir(data_dir)?.pgdata_new());
         let scratch = Scratch::create()?;
@@ -78,28 +82,20 @@ impl Source {
                 pg_bin.display()
             )));
         }
-        let mut catalog = tool.catalog_of(Some(major), Scope::Settled).await?;
-        let lineage = catalog.lineage(section.timeline.map(Timeline));
-        if matches!(target, Target::Time(_)) {
-            tool.find_commits(&mut catalog, &lineage, &programs).await?;
-        }
-        let plan = catalog.plan(&lineage, &target, section.backup.as_deref())?;
-        if target == Target::Latest
-            && let Some(name) = tool.damaged_end(&catalog, &lineage, &plan).await?
-        {
-            return Err(PlanError::MissingWal(name).into());
-        }
-        // The latest restorable time is unknown if this host cannot unpack the WAL, but a target in the
-        // future is certainly too late.
-        let now = Timestamp::from_ms(clock::unix_ms());
-        if plan.window.to.is_none() && matches!(target, Target::Time(time) if time > now) {
-            return Err(PlanError::TooLate(now.to_string()).into());
-        }
+        let plan = Box::pin(locate(&tool, section, &target, &programs, report)).await?;
         let tablespaces = relocate(tool.tablespaces(&plan.backup.label).await?, section, data_dir)?;
         if is_new {
             tool.check_restore(&plan, &staging, &tablespaces, &programs).await?;
         }
-        Ok(Self { section: section.clone(), stanza: tool.stanza, plan, tablespaces, pg_bin, programs })
+        Ok(Self {
+            section: section.clone(),
+            stanza: tool.stanza,
+            target,
+            plan,
+            tablespaces,
+            pg_bin,
+            programs,
+        })
     }
 
     pub fn summary(&self) -> Summary {
@@ -108,8 +104,8 @@ impl Source {
             backup: self.plan.backup.label.clone(),
             backup_ended: Timestamp::from_ms(self.plan.backup.stopped_ms).to_string(),
             timeline: self.plan.timeline.0,
-            target: self.plan.target.to_string(),
-            is_restore_point: matches!(self.plan.target, Target::Name(_)),
+            target: self.target.to_string(),
+            is_restore_point: matches!(self.target, Target::Name(_)),
             postgres_major: self.programs.version.major(),
             tablespaces: self
                 .tablespaces
@@ -119,6 +115,41 @@ impl Source {
             ..Summary::default()
         }
     }
+}
+
+/// Finds the one state that `target` means, and the backup from which it is reached.
+async fn locate(
+    tool: &Pgbackrest,
+    section: &RestoreSection,
+    target: &Target,
+    programs: &Programs,
+    report: Report<'_>,
+) -> Result<RestorePlan, HostError> {
+    let mut catalog = tool.catalog_of(Some(programs.version.major()), Scope::Settled).await?;
+    let lineage = catalog.lineage(section.timeline.map(Timeline));
+    let label = section.backup.as_deref();
+    if let Target::Name(name) = target {
+        return Ok(tool.plan_restore_point(&catalog, &lineage, name, label, report).await?);
+    }
+    if let Target::Time(time) = target {
+        if section.timeline.is_none() {
+            tool.check_time(&catalog, &lineage, *time, programs).await?;
+        }
+        tool.find_commits(&mut catalog, &lineage, programs).await?;
+    }
+    let plan = catalog.plan(&lineage, target, label)?;
+    if *target == Target::Latest
+        && let Some(name) = tool.damaged_end(&catalog, &lineage, &plan).await?
+    {
+        return Err(PlanError::MissingWal(name).into());
+    }
+    // The latest restorable time is unknown if this host cannot unpack the WAL, but a target in the
+    // future is certainly too late.
+    let now = Timestamp::from_ms(clock::unix_ms());
+    if plan.window.to.is_none() && matches!(target, Target::Time(time) if *time > now) {
+        return Err(PlanError::TooLate(now.to_string()).into());
+    }
+    Ok(plan)
 }
 
 impl From<PlanError> for HostError {

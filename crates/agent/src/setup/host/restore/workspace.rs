@@ -78,7 +78,7 @@ impl Workspace {
         let source = if self.server.suspend().await? {
             None
         } else {
-            Some(Source::resume(&self.record, self.home.dir()).await?)
+            Some(Source::resume(&self.record, self.home.dir(), report).await?)
         };
         let result = self.replay(source, report).await;
         self.conclude(result).await
@@ -93,13 +93,6 @@ impl Workspace {
                 return Err(HostError::Restore(format!(
                     "{why}. The restored files were kept: repeat the command to continue, or remove them with --cancel"
                 )));
-            }
-            HostError::Backup(backup::Error::TargetNotReached) if self.record.summary.is_restore_point => {
-                HostError::Restore(format!(
-                    "TAN1022: restore point '{}' was not found in the WAL archived after backup {}. Check its \
-                     name; if it is recent, run 'SELECT pg_switch_wal()' on the source and try again",
-                    self.record.summary.target, self.record.summary.backup
-                ))
             }
             other => other,
         };
