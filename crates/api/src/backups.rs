@@ -20,6 +20,9 @@ pub struct BackupList {
     /// The backups from before a major upgrade, which can be restored into a new cluster.
     #[serde(default)]
     pub earlier_backups: Vec<EarlierBackup>,
+    /// The ways back from the major upgrades of the last 14 days. Empty if there is no cluster.
+    #[serde(default)]
+    pub earlier_windows: Vec<EarlierWindow>,
     /// The periods that can be restored.
     pub windows: Vec<RestoreWindow>,
     /// The places where archived WAL is missing or damaged.
@@ -77,6 +80,25 @@ pub struct EarlierBackup {
     pub stopped_ms: u64,
     /// Whether it is exempt from expiry.
     pub held: bool,
+}
+
+/// The last backup before a major upgrade with its WAL, which can be restored into a new cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EarlierWindow {
+    /// The major version of PostgreSQL that restores it.
+    pub postgres_major: u32,
+    /// Label of the backup.
+    pub backup: String,
+    /// End time of the backup, in Unix milliseconds.
+    pub from_ms: u64,
+    /// Time of the upgrade, in Unix milliseconds.
+    pub upgraded_ms: u64,
+    /// Whether the archive has all WAL up to the upgrade.
+    pub complete: bool,
+    /// Until when it is exempt from expiry, in Unix milliseconds.
+    pub kept_until_ms: u64,
+    /// The arguments of `tanist restore` that restore its end, without those that describe the host.
+    pub restore_arguments: Vec<String>,
 }
 
 /// Request body of `POST /v1/restore`.

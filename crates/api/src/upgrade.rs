@@ -56,6 +56,8 @@ pub struct UpgradeCheck {
     pub hold_ms: u64,
     /// The extensions that can be updated after the upgrade.
     pub extension_updates: Vec<ExtensionUpdate>,
+    /// Label of the backup with which the cluster can return to the current version; null if there is no way back.
+    pub way_back: Option<String>,
     /// The ID of the operation, once the upgrade has started.
     pub operation: Option<u64>,
 }

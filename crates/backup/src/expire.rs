@@ -17,7 +17,8 @@ impl Pgbackrest {
             expiry.sets.iter().any(|label| label == set)
                 || is_unknown(set) && Some(set) < expiry.wal_before.as_deref()
         };
-        Ok(info.sets().filter(|set| expires(set) && !info.is_held(set)).map(String::from).collect())
+        let is_exempt = |set: &str| info.is_held(set) || expiry.ways_back.iter().any(|label| label == set);
+        Ok(info.sets().filter(|set| expires(set) && !is_exempt(set)).map(String::from).collect())
     }
 
     /// Carries out an `expiry` that was derived from `coverage`.

@@ -13,6 +13,7 @@ mod schedule;
 #[cfg(test)]
 mod tests;
 mod timestamp;
+mod way_back;
 
 pub use ambiguity::{RestorePoints, check_histories};
 pub use catalog::{Backup, Catalog, Commit, SegmentRange};
@@ -23,3 +24,4 @@ pub use plan::{PlanError, RestorePlan, Target};
 pub use retention::Expiry;
 pub use schedule::{BackupStep, Due, Scheduler, backup_step, chain_change, due_ms, must_discard_wal};
 pub use timestamp::Timestamp;
+pub use way_back::{WAY_BACK_DAYS, WayBack, kept_until_ms, recent_upgrades};

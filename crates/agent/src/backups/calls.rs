@@ -19,8 +19,8 @@ use tokio::time::timeout;
 
 use super::proposal::check;
 use super::restore_plan::{RestoreProposal, lack_of_room, propose};
-use super::retention;
 use super::service::{BackupError, BackupResult, BackupService, primary_lineage, runtime, timed_out};
+use super::{retention, way_back};
 use crate::base::random::random_number;
 use crate::rpc::{BackupCall, CallResult, CheckStep, PeerCall, call_agent_within, to_answer};
 
@@ -233,9 +233,11 @@ async fn read_list(service: &BackupService) -> BackupResult<BackupList> {
     };
     let lineage = lineage.unwrap_or_else(|| catalog.lineage(None));
     pgbackrest.find_commits(&mut catalog, &lineage, &service.local.site().programs).await?;
-    let list = BackupList::new(&repository, &pgbackrest.stanza, &catalog.coverage(&lineage));
+    let mut list = BackupList::new(&repository, &pgbackrest.stanza, &catalog.coverage(&lineage));
     if state.backups.backup.last_success.is_some() && list.broken_chain != state.backups.broken_chain {
         service.chain_in_doubt.store(true, Ordering::Relaxed);
     }
+    let ways_back = way_back::after_upgrades(&pgbackrest, &state).await?;
+    list.earlier_windows = ways_back.into_iter().map(|(_, window)| window).collect();
     Ok(list.with_earlier(catalog.earlier).with_schedule(&state, api::times::now_ms()))
 }

@@ -136,8 +136,8 @@ fn consequences(
         "Sequences repeat the values that they have issued since the target.".into(),
         "Roles and privileges are restored too: old passwords and dropped roles return.".into(),
         format!(
-            "The discarded history is archived as timeline {current}. 'tanist restore --undo' returns to it for at \
-             least {UNDO_HOURS} hours."
+            "The discarded history is archived as timeline {current}, and the restore goes ahead only if its WAL passes \
+             verification. 'tanist restore --undo' then returns to it for at least {UNDO_HOURS} hours."
         ),
     ];
     if let (Target::Time(_), Some(epoch)) = (target, abandoned) {

@@ -8,6 +8,7 @@ use failover::backup::{PlanError, is_expiry_suspended};
 use tokio::time::timeout;
 
 use super::service::{BackupError, BackupResult, BackupService};
+use super::way_back;
 use crate::base::clock::{self, SUBMIT_LIMIT};
 
 /// The code of the primary's warning about a failed expiry.
@@ -45,6 +46,7 @@ async fn remove_expired(service: &BackupService, state: &ClusterState) -> Backup
     let _turn = service.changing.lock().await;
     let pgbackrest = service.configured().await?;
     let coverage = service.coverage(&pgbackrest, Scope::All).await?;
+    let ways_back = way_back::after_upgrades(&pgbackrest, state).await?;
     // Confirm that this member is still the primary. pgBackRest's locks are local to a host, so a former
     // primary could remove the backup that its successor is taking.
     let now = timeout(SUBMIT_LIMIT, service.store.read()).await.ok().and_then(Result::ok);
@@ -54,7 +56,8 @@ async fn remove_expired(service: &BackupService, state: &ClusterState) -> Backup
     if is_expiry_suspended(&now, clock::unix_ms()) {
         return Ok(());
     }
-    let expiry = coverage.expiry(&now.settings.backup, last_tested_backup(&now), clock::unix_ms());
+    let mut expiry = coverage.expiry(&now.settings.backup, last_tested_backup(&now), clock::unix_ms());
+    expiry.ways_back = ways_back.iter().map(|(way, _)| way.backup.set().to_string()).collect();
     Ok(pgbackrest.expire(&coverage, &expiry).await?)
 }
 

@@ -5,6 +5,7 @@ use cluster::report::Progress;
 
 use super::service::CutoverService;
 use crate::backups::restore_stage;
+use crate::backups::way_back::UndoCheck;
 use crate::wal_transfer::staged;
 
 /// The source restores the backup, and the partners then copy its result.
@@ -21,7 +22,11 @@ pub(super) async fn prepare(
     let host = &service.context;
     if cutover.plan.source.node == host.config.name {
         let staging = restore_stage::stage(service.backups.clone(), cutover.clone(), plan.clone(), &report);
-        return staging.await.map(Some).map_err(|why| why.to_string());
+        let mut undo = UndoCheck::default();
+        let (base, ()) = tokio::try_join!(staging, undo.verify_current(&service.backups))
+            .map_err(|why| why.to_string())?;
+        *service.undo.lock() = (cutover.id, undo);
+        return Ok(Some(base));
     }
     let mut states = service.context.store.watch();
     let is_restored = |now: &Cutover| now.id == cutover.id && now.base.is_some();

@@ -8,6 +8,7 @@ use postgres::cutover::Workspace;
 
 use super::upgrade::UpgradeService;
 use crate::backups::service::BackupService;
+use crate::backups::way_back::UndoCheck;
 use crate::base::context::AgentContext;
 
 pub(crate) struct CutoverService {
@@ -16,12 +17,14 @@ pub(crate) struct CutoverService {
     pub(super) upgrades: UpgradeService,
     /// What this member's job is doing.
     pub(super) progress: Mutex<Option<String>>,
+    /// How far the undo of the restore with this ID has been verified.
+    pub(super) undo: Mutex<(u64, UndoCheck)>,
 }
 
 impl CutoverService {
     pub fn new(context: Arc<AgentContext>, backups: Arc<BackupService>) -> Self {
         let upgrades = UpgradeService::new(context.clone(), backups.clone());
-        Self { context, backups, upgrades, progress: Mutex::default() }
+        Self { context, backups, upgrades, progress: Mutex::default(), undo: Mutex::default() }
     }
 
     pub(super) fn show(&self, doing: String) {

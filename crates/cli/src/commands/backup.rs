@@ -1,7 +1,7 @@
 //! `backup`: takes backups, lists them and tests a restore.
 
 mod follow;
-mod list;
+pub(super) mod list;
 mod repository;
 
 use std::process::ExitCode;

@@ -245,8 +245,8 @@ fn while_paused(sockets: &Path, data_dir: &Path, has_host: bool) -> String {
     )
 }
 
-fn shell_word(path: &Path) -> String {
-    let text = path.display().to_string();
+pub(super) fn shell_word(word: impl AsRef<Path>) -> String {
+    let text = word.as_ref().display().to_string();
     let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
     if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }

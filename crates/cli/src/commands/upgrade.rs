@@ -6,10 +6,15 @@ use std::time::Instant;
 use anyhow::{Result, bail};
 use api::upgrade::{CHECK_EXPIRED, StartUpgradeBody, UpgradeBody, UpgradeCheck};
 use api::{Client, ClientError, endpoints};
+use cluster::CommandRefusal;
 use cluster::operation::OperationKind;
+use failover::backup::WAY_BACK_DAYS;
+use itertools::Itertools as _;
 use serde_json::json;
 
+use super::backup::list::earlier_window;
 use super::operation::{OUTAGE_LIMIT, POLL_INTERVAL, follow_cutover, remove_old_files};
+use super::restore::shell_word;
 use crate::globals::Globals;
 use crate::output::{self, sentence, span};
 
@@ -85,7 +90,7 @@ async fn upgrade(args: &Args, to: u32, globals: &Globals) -> Result<ExitCode> {
         if args.dry_run {
             return finish(&check, false, format!("the cluster can be upgraded {what}"));
         }
-        globals.confirm(&format!("The upgrade {what} cannot be undone once it has taken effect"))?;
+        globals.confirm(&format!("The upgrade {what} can be undone only from a backup"))?;
         check = client.call(endpoints::start_upgrade(&StartUpgradeBody { check: check.id })).await?;
     }
     let Some(id) = check.operation.filter(|_| !args.no_wait && !args.dry_run) else {
@@ -101,7 +106,30 @@ async fn upgrade(args: &Args, to: u32, globals: &Globals) -> Result<ExitCode> {
         globals.print_text("Update the extensions with 'tanist upgrade --update-extensions'.");
     }
     globals.print_text("Remove the old files with 'tanist upgrade --remove-old'.");
+    if !globals.json {
+        globals.print_text(&way_back(&client, check.from).await);
+    }
     status
+}
+
+/// How to return to the version `major`, according to what the repository holds now.
+async fn way_back(client: &Client, major: u32) -> String {
+    let windows = match client.call(endpoints::list_backups()).await {
+        Ok(list) => list.earlier_windows,
+        Err(ClientError::Refused(why)) if why.code == CommandRefusal::BackupsOff.code() => Vec::new(),
+        Err(why) => return format!("Warning: could not check the way back to PostgreSQL {major}: {why}"),
+    };
+    let Some(window) = windows.iter().find(|window| window.postgres_major == major) else {
+        return format!("Tanist has no backup with which to return to PostgreSQL {major}.");
+    };
+    format!(
+        "{}.\nTo return to it, without the commits made since the upgrade:\n  \
+         On every host: systemctl stop tanist, and move data_dir and the configuration directory aside\n  \
+         On one host:   tanist restore {} --name NAME --address HOST\n  \
+         Then start it, and join the others. See handbook/return-from-an-upgrade.md in the manual.",
+        earlier_window(window),
+        window.restore_arguments.iter().map(shell_word).join(" ")
+    )
 }
 
 /// Starts the checks, and prints their steps until they end.
@@ -131,6 +159,9 @@ fn describe(check: &UpgradeCheck) -> String {
         span(check.hold_ms),
         span(check.pause_limit_ms.unwrap_or_default()),
     )];
+    if let Some(label) = &check.way_back {
+        lines.push(format!("Way back: backup {label} and its WAL are kept for {WAY_BACK_DAYS} days."));
+    }
     lines.extend(check.extension_updates.iter().map(|update| format!("To update afterward: {update}.")));
     lines.extend(check.warnings.iter().map(|warning| format!("Warning: {warning}.")));
     lines.join("\n")

@@ -140,6 +140,25 @@ mod tests {
     }
 
     #[test]
+    fn way_back_is_kept_for_two_weeks_and_is_complete_only_with_the_last_wal() {
+        let epochs = [epoch(2, Purpose::Upgrade(UpgradePlan::default())), restore(4)];
+        let kept = |days: u64| crate::backup::recent_upgrades(&epochs, days * 86_400_000).count();
+        assert_eq!([0, 14, 15].map(kept), [1, 1, 0]);
+        let is_complete = |timeline, last| {
+            let catalog = Catalog {
+                segment_bytes: 100,
+                backups: vec![Backup { timeline, stop_lsn: Lsn(50), ..Backup::default() }],
+                segments: vec![SegmentRange { timeline, first: 0, last }],
+                ..Catalog::default()
+            };
+            catalog.way_back(&epochs[0]).map(|way| way.is_complete)
+        };
+        assert_eq!(is_complete(Timeline(2), 2), Some(true));
+        assert_eq!(is_complete(Timeline(2), 1), Some(false));
+        assert_eq!(is_complete(Timeline(4), 2), None);
+    }
+
+    #[test]
     fn undo_is_refused_if_the_end_of_the_abandoned_wal_is_missing() {
         let (epochs, timeline) = ([restore(2)], Timeline(2));
         let undo = |last| {

@@ -17,6 +17,9 @@ pub struct Expiry {
     pub sets: Vec<String>,
     /// WAL older than this full backup is removed, unless a remaining backup needs it to become consistent.
     pub wal_before: Option<String>,
+    /// The full backups of earlier major versions that must stay. pgBackRest keeps all WAL after the last backup of
+    /// each version.
+    pub ways_back: Vec<String>,
 }
 
 impl Coverage {
@@ -41,7 +44,7 @@ impl Coverage {
         let expired = full.iter().enumerate().filter(|(index, (backup, _))| expires(*index, backup));
         let sets =
             expired.map(|(_, (backup, _))| backup.label.clone()).filter(|set| !self.is_exempt(set, proven));
-        Expiry { sets: sets.collect(), wal_before }
+        Expiry { sets: sets.collect(), wal_before, ways_back: Vec::new() }
     }
 
     /// Whether a backup set must be kept, because it contains a backup that is on hold or that passed a

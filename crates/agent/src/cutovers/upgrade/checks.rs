@@ -106,6 +106,7 @@ impl Checks {
         }
         let warnings = self.warnings(&survey).await?;
         self.report.lock().warnings = warnings;
+        self.check_way_back().await;
         self.rehearse(&survey).await?;
         *self.passed.lock() = Some((Instant::now(), premises));
         Ok(())
@@ -181,6 +182,17 @@ impl Checks {
             (pinned > 0).then(|| format!("the proxies will disconnect {pinned} of their pinned clients")),
         );
         Ok(warnings)
+    }
+
+    async fn check_way_back(&self) {
+        let found = backups::way_back::before_upgrade(&self.backups).await;
+        let mut report = self.report.lock();
+        match found {
+            Ok(label) => report.way_back = Some(label),
+            Err(why) => report
+                .warnings
+                .push(format!("there is no way back to PostgreSQL {}, because {why}", self.upgrade.from)),
+        }
     }
 
     async fn rehearse(&self, survey: &Survey) -> Result<(), CodedError> {

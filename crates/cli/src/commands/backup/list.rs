@@ -1,6 +1,6 @@
 //! The text of `backup list`. Its times are in UTC and need no quotes in `restore --to`.
 
-use api::backups::{BackupEntry, BackupList, RestoreWindow};
+use api::backups::{BackupEntry, BackupList, EarlierWindow, RestoreWindow};
 
 use crate::output;
 
@@ -31,6 +31,7 @@ pub fn contents(list: &BackupList) -> String {
             backup.postgres_major, backup.label
         )
     }));
+    lines.extend(list.earlier_windows.iter().map(earlier_window));
     lines.extend(list.broken_chain.iter().map(|why| format!("The newest data cannot be restored: {why}.")));
     lines.join("\n")
 }
@@ -45,6 +46,18 @@ pub fn schedule(list: &BackupList) -> String {
         "Next backup: {}\nNext restore test: {}",
         when(list.next_backup_ms),
         when(list.next_restore_test_ms)
+    )
+}
+
+pub fn earlier_window(window: &EarlierWindow) -> String {
+    let end = if window.complete { "the upgrade" } else { "a missing WAL file before the upgrade" };
+    format!(
+        "PostgreSQL {} is restorable from {} to {end} at {}; backup {} is kept until {}",
+        window.postgres_major,
+        time(window.from_ms),
+        time(window.upgraded_ms),
+        window.backup,
+        time(window.kept_until_ms)
     )
 }
 
