@@ -136,6 +136,8 @@ pub enum UpgradeCall {
     ShowCheck(u64),
     /// Starts the upgrade that has passed this check.
     Start(u64),
+    /// Returns the operator's SQL of the upgrade that the receiver has started.
+    Sql,
     /// Returns the receiver's `postgres::upgrade_check::HostFindings`, or `null` if the call must be repeated.
     CheckHost {
         check: u64,

@@ -115,6 +115,9 @@ pub struct RestoreBody {
     pub timeline: Option<u32>,
     /// Make the checks and return the plan, without restoring.
     pub dry_run: bool,
+    /// Wait at the target for `POST /v1/restore/resume`, with a read-only server on the restored copy.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub pause: bool,
 }
 
 /// The plan of a restore in place.

@@ -246,6 +246,8 @@ endpoints! {
     show_restore_test: GET "/v1/backups/restore-tests/{id}" [id] -> BackupRun { access: Reader };
     /// Starts a restore in place or its undo, which discards commits. Follow it as the operation `restore-in-place`.
     restore_in_place: POST "/v1/restore" (RestoreBody) -> RestoreSummary { is_slow: true };
+    /// Lets a paused restore in place replace the database.
+    resume_restore: POST "/v1/restore/resume" -> CommandOutcome;
 
     /// Starts the checks and the rehearsal of a major upgrade. They change nothing.
     check_upgrade: POST "/v1/upgrade/checks" (UpgradeBody) -> UpgradeCheck;

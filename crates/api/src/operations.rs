@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster::operation::{OperationKind, Outcome};
+use cluster::operation::{OperationKind, Outcome, RestoredCopy};
 use cluster::{ClusterState, NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -73,6 +73,8 @@ pub struct OperationStatus {
     pub error: Option<String>,
     /// When an operation that has ended was last recorded, in Unix milliseconds.
     pub at_ms: Option<u64>,
+    /// The copy of a restore in place, once it has reached its target.
+    pub restored: Option<RestoredCopy>,
 }
 
 /// A scheduled operation.

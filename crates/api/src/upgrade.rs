@@ -22,6 +22,9 @@ pub struct UpgradeBody {
     pub drop_slots: bool,
     /// Proceed although standby clusters must be created again.
     pub detach_standby_clusters: bool,
+    /// A `psql` script that runs on the new primary, for up to 10 s, before clients are released.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sql: Option<String>,
 }
 
 /// Request body of `POST /v1/upgrade`.

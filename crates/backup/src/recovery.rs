@@ -23,6 +23,7 @@ use postgres::command::watchdog::{STALL_LIMIT, Watchdog};
 use postgres::command::watched::progress;
 use postgres::sql::{self, SqlConnection};
 use postgres::{NodeDir, Programs, Secrets};
+use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::error::{Error, Result};
@@ -43,7 +44,7 @@ pub(crate) const ANSWER_LIMIT: Duration = Duration::from_secs(120);
 const TEST_NICE: i32 = 5;
 
 /// Where recovery stopped.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reached {
     /// The end of the last replayed record.
     pub lsn: Lsn,
@@ -152,6 +153,31 @@ impl Recovery {
             return Err(self.log().failure());
         }
         self.files.finish()
+    }
+
+    /// Starts a database that [`Self::stop`] has left as a hot standby, which cannot be changed and writes no WAL.
+    pub async fn begin_inspection(&mut self) -> Result<()> {
+        self.files.inherit_settings(Purpose::InPlace, &self.programs).await?;
+        self.files.prepare_inspection(&self.programs)?;
+        loop {
+            let pid = self.start(Purpose::InPlace).await?;
+            if while_advancing(pid, async { Ok(self.server.wait_until_ready().await) }).await? {
+                return Ok(());
+            }
+            if !self.files.drop_inherited_settings()? {
+                return Err(self.log().failure());
+            }
+        }
+    }
+
+    /// Returns the database to its state before the inspection, which an earlier process may have begun.
+    pub async fn end_inspection(&mut self) -> Result<()> {
+        if !self.files.dir.exists() {
+            return Ok(());
+        }
+        self.shut_down(Signal::SIGQUIT).await?;
+        let files = self.files.clone();
+        off_loop(move || Ok(files.finish_inspection())).await?
     }
 
     /// Ends the server, if there is one, and removes its configuration. The caller removes the data directory.

@@ -267,7 +267,8 @@ impl Change {
                 | BackupChange::Fail { .. }
                 | BackupChange::Chain { .. } => BACKUP_LEVEL,
             },
-            Self::Operation(..) | Self::Cutover(_) => OPERATION_LEVEL,
+            Self::Operation(..) => OPERATION_LEVEL,
+            Self::Cutover(change) => change.level(),
             Self::Record(_) => INCIDENT_LEVEL,
             Self::Switchover { grace_ms: Some(_), .. } => crate::policy::SESSION_LEVEL,
             Self::Standby(

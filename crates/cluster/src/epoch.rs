@@ -15,7 +15,7 @@ use alloc::string::String;
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
-use crate::operation::OperationKind;
+use crate::operation::{INSPECTION_LEVEL, OPERATION_LEVEL, OperationKind, RestoredCopy};
 use crate::protocol::lineage::Lineage;
 use crate::types::{Lsn, MemberId, Term, Timeline};
 
@@ -128,8 +128,33 @@ pub enum CutoverChange {
     },
 }
 
+impl CutoverChange {
+    pub(crate) fn level(&self) -> u32 {
+        match self {
+            Self::Start { plan, .. } => match plan.purpose {
+                Purpose::Upgrade(UpgradePlan { runs_sql: true, .. })
+                | Purpose::Restore(RestorePlan { pause: true, .. }) => INSPECTION_LEVEL,
+                Purpose::Upgrade(_) | Purpose::Restore(_) => OPERATION_LEVEL,
+            },
+            Self::Update { update, .. } => match update {
+                CutoverUpdate::Restored(_) | CutoverUpdate::Confirmed => INSPECTION_LEVEL,
+                CutoverUpdate::Prepared { .. }
+                | CutoverUpdate::Stopped { .. }
+                | CutoverUpdate::Staged { .. }
+                | CutoverUpdate::RollBack { .. }
+                | CutoverUpdate::Finished { .. }
+                | CutoverUpdate::Revert { .. } => OPERATION_LEVEL,
+            },
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CutoverUpdate {
+    /// The source of a restore has reached the target.
+    Restored(RestoredCopy),
+    /// The operator lets a paused restore continue.
+    Confirmed,
     /// A participant has done all that it can while the cluster serves. The source of a restore gives the `base`.
     Prepared {
         member: MemberId,

@@ -15,6 +15,9 @@ use crate::types::NodeId;
 /// The compatibility level from which the cluster state holds [`Operations`].
 pub const OPERATION_LEVEL: u32 = 5;
 
+/// The compatibility level from which a restore in place can pause, and an upgrade can run SQL.
+pub const INSPECTION_LEVEL: u32 = 6;
+
 /// Each requested operation with the running operations that block it. A new conflict must involve an
 /// `OperationKind` that no released version knows, because members of different versions must refuse the same
 /// commands.
@@ -146,12 +149,27 @@ pub struct Operation {
     pub step: Step,
     /// The fingerprint of the new CA or passwords. The credentials themselves never enter the cluster state.
     pub fingerprint: String,
-    /// Whether the operation stops after `Distribute` until an operator confirms it.
+    /// Whether the operation stops, after `Distribute` or in `Prepare`, until an operator confirms it.
     pub needs_confirmation: bool,
     pub started_by: NodeId,
     /// Why the last attempt at `step` failed.
     pub error: Option<String>,
     pub outcome: Option<Outcome>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored: Option<RestoredCopy>,
+}
+
+/// The copy that a restore in place has recovered to its target.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RestoredCopy {
+    /// The member that has restored it.
+    pub member: NodeId,
+    /// When the last restored transaction ended; null if none ended after the start of the backup.
+    pub last_commit: Option<String>,
+    /// When the backup ended.
+    pub backup_ended: String,
+    /// While the restore is paused, the socket directory of a read-only server on that member.
+    pub host: Option<String>,
 }
 
 impl Operation {
@@ -171,7 +189,14 @@ impl Operation {
             started_by,
             error: None,
             outcome: None,
+            restored: None,
         }
+    }
+
+    /// The copy of a restore in place that waits for the operator.
+    #[must_use]
+    pub fn paused_copy(&self) -> Option<&RestoredCopy> {
+        if self.needs_confirmation && self.outcome.is_none() { self.restored.as_ref() } else { None }
     }
 
     #[must_use]

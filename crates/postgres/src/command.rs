@@ -2,6 +2,7 @@
 //!
 //! Secrets are never passed directly: programs read them from files.
 
+pub(crate) mod script;
 pub mod temporary_server;
 pub mod watchdog;
 pub mod watched;

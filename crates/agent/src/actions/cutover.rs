@@ -6,6 +6,7 @@ use cluster::operation::CutoverStep;
 use cluster::{ClusterState, MemberId};
 use failover::ActionOutcome;
 use postgres::Result;
+use postgres::upgrade_check::script;
 use postgres::version::Version;
 use wal::control_file::ControlFile;
 
@@ -72,6 +73,15 @@ impl ActionContext {
                 tracing::warn!(%why, "could not create the replication slots yet");
             }
         });
+    }
+
+    /// Runs the operator's SQL on a promoted server, if no term of the new version has opened yet.
+    pub(super) async fn run_upgrade_sql(&self) {
+        let state = self.view.state();
+        let purpose = state.epoch().map(|epoch| &epoch.plan.purpose);
+        if state.is_starting_epoch() && matches!(purpose, Some(Purpose::Upgrade(plan)) if plan.runs_sql) {
+            script::run_once(&self.local.pg).await;
+        }
     }
 
     /// Switches to the programs of the primary's version, and removes staged files that are in the way.

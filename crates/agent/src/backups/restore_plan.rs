@@ -101,6 +101,7 @@ pub(super) async fn propose(service: &BackupService, body: &RestoreBody) -> Back
         history,
         backup: found.backup.label,
         keeps_superuser_password: service.local.roles.superuser().await?.ours,
+        pause: body.pause,
     };
     Ok(RestoreProposal { plan, bytes: found.backup.database_bytes, notices })
 }

@@ -3,21 +3,30 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup::{InPlace, Report, Scope};
-use cluster::epoch::{Cutover, RestorePlan, ShutdownPoint};
+use backup::{InPlace, Reached, Report, Scope};
+use cluster::epoch::{Cutover, RestorePlan};
 use cluster::report::Progress;
-use failover::backup::Target;
+use failover::backup::{Target, Timestamp};
 use os::durable;
 use postgres::blocking::off_loop;
 use postgres::cutover::Workspace;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::service::{BackupError, BackupResult, BackupService, runtime};
 
-const NOTICES: &str = "notices";
+/// Holds the `Recovered` record.
+const RECOVERED: &str = "recovered.json";
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Records that the copy is at its target and shut down.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Recovered {
+    pub reached: Reached,
+    pub backup_ended: String,
+}
 
 /// Works on the backup thread. Dropping the future ends the work, and a repetition keeps a complete directory.
 pub(crate) async fn stage(
@@ -25,7 +34,7 @@ pub(crate) async fn stage(
     cutover: Cutover,
     plan: RestorePlan,
     report: Report<'_>,
-) -> BackupResult<ShutdownPoint> {
+) -> BackupResult<Recovered> {
     let ((sender, steps), mut task) = (watch::channel(None), JoinSet::new());
     let building = async move {
         let send = |step: Progress| drop(sender.send_replace(Some(step)));
@@ -42,11 +51,11 @@ pub(crate) async fn stage(
     }
 }
 
-/// What the operator must know about the database that this member has restored for the cutover `id`.
-pub(crate) fn notices(service: &BackupService, id: u64) -> Option<String> {
+/// The copy that this member has restored for the cutover `id`.
+pub(crate) fn recovered(service: &BackupService, id: u64) -> Option<Recovered> {
     let site = service.local.site();
-    let file = Workspace::new(&site.dir, site.run_as, id).scratch().join(NOTICES);
-    site.run_as.with_file_permissions(|| durable::text_if_exists(&file)).ok().filter(|text| !text.is_empty())
+    let file = Workspace::new(&site.dir, site.run_as, id).scratch().join(RECOVERED);
+    serde_json::from_str(&site.run_as.with_file_permissions(|| durable::text_if_exists(&file)).ok()?).ok()
 }
 
 async fn build(
@@ -54,20 +63,27 @@ async fn build(
     cutover: &Cutover,
     plan: &RestorePlan,
     report: Report<'_>,
-) -> BackupResult<ShutdownPoint> {
+) -> BackupResult<Recovered> {
     let site = service.local.site();
     let workspace = Workspace::new(&site.dir, site.run_as, cutover.id);
-    if let Some(base) = workspace.completed() {
-        return Ok(base);
+    if let Some(copy) = recovered(service, cutover.id) {
+        return Ok(copy);
     }
     let pgbackrest = service.configured().await?;
     let mut catalog = pgbackrest.catalog(Scope::Settled).await?;
     catalog.adopt_history(&plan.history, &service.store.state().epochs);
-    // The target was checked when the operation started, so only the timeline and the window are needed.
-    let target: Target = plan.target.parse()?;
-    let known = if target == Target::Latest { Target::Latest } else { Target::Backup(plan.backup.clone()) };
-    let found =
-        failover::backup::RestorePlan { target, ..catalog.plan(&plan.history, &known, Some(&plan.backup))? };
+    let label = Some(plan.backup.as_str());
+    let found = match plan.target.parse()? {
+        Target::Name(name) => {
+            pgbackrest.plan_restore_point(&catalog, &plan.history, &name, label, report).await?
+        }
+        Target::Latest => catalog.plan(&plan.history, &Target::Latest, label)?,
+        // The target was checked when the operation started, so only the timeline and the window are needed.
+        target => {
+            let known = catalog.plan(&plan.history, &Target::Backup(plan.backup.clone()), label)?;
+            failover::backup::RestorePlan { target, ..known }
+        }
+    };
     let (mut tablespaces, own) = (pgbackrest.tablespaces(&plan.backup).await?, workspace.clone());
     let creating = off_loop(move || {
         own.create()?;
@@ -90,8 +106,9 @@ async fn build(
     };
     let reached = pgbackrest.restore_beside(&job, report).await?;
     tracing::info!(lsn = %reached.lsn, last_commit = ?reached.last_commit, "the restore has reached its target");
-    let notices = reached.notices.join(" ");
-    durable::replace(&workspace.scratch().join(NOTICES), notices.as_bytes(), site.run_as)
+    let copy = Recovered { reached, backup_ended: Timestamp::from_ms(found.backup.stopped_ms).to_string() };
+    let record = serde_json::to_vec(&copy).expect("the record has only plain values");
+    durable::replace(&workspace.scratch().join(RECOVERED), &record, site.run_as)
         .map_err(backup::Error::from)?;
-    Ok(off_loop(move || workspace.mark_complete()).await?)
+    Ok(copy)
 }

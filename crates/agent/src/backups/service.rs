@@ -70,6 +70,8 @@ pub(crate) enum BackupError {
     NotArchiving(NodeId, &'static str),
     #[error("TAN1154: the restore could not be undone, because {0}. Run 'tanist backup now' first")]
     NoUndo(String),
+    #[error("TAN1155: the paused restore was not resumed within {0} hours. Start it again")]
+    NotConfirmed(u64),
 }
 
 pub(super) fn has_warning(report: &Report, code: &str) -> bool {
@@ -340,7 +342,7 @@ impl BackupService {
         self.wait_until_stored(move |now| (now.leadership.term, now.backups.since_ms) != known).await;
     }
 
-    pub(super) async fn wait_until_stored(&self, holds: impl Fn(&ClusterState) -> bool) {
+    pub(crate) async fn wait_until_stored(&self, holds: impl Fn(&ClusterState) -> bool) {
         let mut states = self.store.watch();
         while !holds(&self.store.state()) {
             if states.changed().await.is_err() {

@@ -71,28 +71,24 @@ pub(crate) struct UndoCheck {
 }
 
 impl UndoCheck {
-    /// Verifies what the running primary has archived. The check begins again if the primary changes.
+    /// Verifies what the running primary has archived.
     pub async fn verify_current(&mut self, service: &BackupService) -> BackupResult<()> {
         loop {
-            service
-                .wait_until(|now| {
-                    primary_lineage(now).is_some()
-                        && now.state.leadership.term == service.store.state().leadership.term
-                })
-                .await;
-            let snapshot = service.shared.snapshot();
-            let Some(lineage) = primary_lineage(&snapshot) else { continue };
-            let verifying = async {
-                if snapshot.state.is_led_by(&service.me) {
-                    service.archive_now().await?;
-                }
-                self.verify(service, &lineage).await
-            };
-            tokio::select! {
-                () = service.wait_until_superseded(&snapshot.state) => {}
-                result = verifying => return result,
+            if let Some(lineage) = primary_lineage(&service.shared.snapshot()) {
+                return self.verify(service, &lineage).await;
             }
+            service.wait_until(|now| primary_lineage(now).is_some()).await;
         }
+    }
+
+    /// Archives the current WAL first, for as long as this member is the primary.
+    pub async fn archive_and_verify(&mut self, service: &BackupService) -> BackupResult<()> {
+        tokio::select! {
+            biased;
+            () = service.wait_until_stored(|state| !state.is_led_by(&service.me)) => {}
+            archived = service.archive_now() => drop(archived?),
+        }
+        self.verify_current(service).await
     }
 
     /// Verifies the archived WAL of `history` after its last backup.

@@ -6,22 +6,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::command::{Change, Command, MemberState};
-use cluster::epoch::{Cutover, CutoverChange, CutoverUpdate, Epoch, Purpose};
+use cluster::command::MemberState;
+use cluster::epoch::{Cutover, CutoverUpdate, Epoch, Purpose};
 use cluster::operation::CutoverStep;
 use cluster::state::Phase;
 use cluster::{ClusterState, MemberId, NodeId, Term};
 use postgres::cutover::Workspace;
-use postgres::upgrade_check::Scratch;
-use store::SubmitError;
+use postgres::upgrade_check::{Scratch, script};
 use tokio::time::sleep;
 
 use super::restore;
-use super::service::CutoverService;
-use crate::base::clock;
+use super::service::{CutoverService, RETRY_INTERVAL};
 use crate::base::snapshot::Snapshot;
 
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the step `Finish` waits for standbys. One that takes longer is being re-cloned.
 const STANDBYS_LIMIT: Duration = Duration::from_secs(60);
 
@@ -119,14 +116,19 @@ async fn perform(service: &CutoverService, job: &Job) {
     clean_up(service, &state).await;
     match (job, state.cutover.as_deref(), state.epochs.last()) {
         (Job::Prepare { id, me }, Some(cutover), _) => {
-            submit(service, *id, prepare(service, cutover, me).await).await
+            service.submit(*id, prepare(service, cutover, me).await).await
         }
         // A standby ignores the request until it has replayed another of the primary's checkpoints.
         (Job::Flush, ..) => loop {
             let _ = service.context.local.pg.checkpoint().await;
             sleep(RETRY_INTERVAL).await;
         },
-        (Job::Finish { id, .. }, _, Some(epoch)) => submit(service, *id, finish(service, epoch).await).await,
+        (Job::Finish { id, .. }, _, Some(epoch)) => service.submit(*id, finish(service, epoch).await).await,
+        (Job::CleanUp { .. }, ..) => {
+            if let Err(why) = script::remove(&service.context.local.pg) {
+                tracing::warn!(%why, "could not remove the SQL of an upgrade");
+            }
+        }
         _ => {}
     }
 }
@@ -153,7 +155,7 @@ async fn prepare(service: &CutoverService, cutover: &Cutover, me: &MemberId) -> 
 
 async fn finish(service: &CutoverService, epoch: &Epoch) -> CutoverUpdate {
     let finished = match &epoch.plan.purpose {
-        Purpose::Upgrade(_) => service.upgrades.finish(&|doing| service.show(doing)).await,
+        Purpose::Upgrade(plan) => service.upgrades.finish(plan, &|doing| service.show(doing)).await,
         Purpose::Restore(_) => restore::finish(service, epoch).await,
     };
     service.show("waiting for the standbys".into());
@@ -166,16 +168,6 @@ async fn finish(service: &CutoverService, epoch: &Epoch) -> CutoverUpdate {
     };
     service.context.shared.wait_for(STANDBYS_LIMIT, have_followed).await;
     CutoverUpdate::Finished { problem: finished.err() }
-}
-
-/// Repeats `update` until the store accepts or refuses it, or the job is abandoned.
-async fn submit(service: &CutoverService, id: u64, update: CutoverUpdate) {
-    let change = Change::Cutover(CutoverChange::Update { id, update });
-    let command = Command { at_ms: clock::unix_ms(), by: service.context.config.name.clone(), change };
-    while !matches!(service.context.store.submit(command.clone()).await, Ok(_) | Err(SubmitError::Refused(_)))
-    {
-        sleep(RETRY_INTERVAL).await;
-    }
 }
 
 /// Discards the workspaces of cutovers that `state` shows to have ended without effect.

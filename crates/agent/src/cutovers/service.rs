@@ -1,15 +1,23 @@
 //! What this agent keeps in memory about major upgrades and restores in place.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use cluster::command::{Change, Command};
+use cluster::epoch::{CutoverChange, CutoverUpdate};
 use os::sync::Mutex;
 use postgres::blocking::off_loop;
 use postgres::cutover::Workspace;
+use store::SubmitError;
+use tokio::time::sleep;
 
 use super::upgrade::UpgradeService;
 use crate::backups::service::BackupService;
 use crate::backups::way_back::UndoCheck;
+use crate::base::clock;
 use crate::base::context::AgentContext;
+
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct CutoverService {
     pub(super) context: Arc<AgentContext>,
@@ -29,6 +37,18 @@ impl CutoverService {
 
     pub(super) fn show(&self, doing: String) {
         *self.progress.lock() = Some(doing);
+    }
+
+    /// Repeats `update` until the store accepts or refuses it, or the job is abandoned.
+    pub(super) async fn submit(&self, id: u64, update: CutoverUpdate) {
+        let change = Change::Cutover(CutoverChange::Update { id, update });
+        let command = Command { at_ms: clock::unix_ms(), by: self.context.config.name.clone(), change };
+        while !matches!(
+            self.context.store.submit(command.clone()).await,
+            Ok(_) | Err(SubmitError::Refused(_))
+        ) {
+            sleep(RETRY_INTERVAL).await;
+        }
     }
 
     /// Returns whether there was a workspace to discard.

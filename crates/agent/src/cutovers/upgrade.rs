@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use api::upgrade::{CHECK_EXPIRED, UpgradeBody, UpgradeCheck};
 use cluster::epoch::{Cutover, Purpose, UpgradePlan};
-use cluster::{ClusterState, CodedError};
+use cluster::{ClusterState, CodedError, CommandRefusal};
 use os::sync::Mutex;
 use postgres::cutover::{Workspace, prepare_upgrade};
-use postgres::upgrade_check::{self, HostFindings, Needs, maintenance};
+use postgres::upgrade_check::{self, HostFindings, Needs, maintenance, script};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -23,7 +23,9 @@ use crate::backups;
 use crate::backups::service::BackupService;
 use crate::base::clock;
 use crate::base::context::AgentContext;
-use crate::rpc::{CallResult, UpgradeCall, to_answer};
+use crate::rpc::{
+    CallResult, CutoverCall, PeerCall, SLOW_CALL_LIMIT, UpgradeCall, call_other_member, to_answer,
+};
 use checks::Checks;
 
 /// A running check is abandoned when nobody has asked about it for this long.
@@ -63,6 +65,7 @@ impl UpgradeService {
             UpgradeCall::CheckHost { check, plan, needs } => {
                 to_answer(self.poll_host(check, plan, *needs).await)
             }
+            UpgradeCall::Sql => to_answer(self.started_sql()?),
             UpgradeCall::ExtensionUpdates => {
                 let survey = upgrade_check::survey(pg).await.map_err(text)?;
                 to_answer(consequences::extension_updates(&survey, &survey.default_versions))
@@ -76,19 +79,33 @@ impl UpgradeService {
     /// A participant's job in the step `Prepare`.
     pub async fn prepare(&self, cutover: &Cutover, plan: &UpgradePlan) -> Result<(), String> {
         let (pg, site) = (&self.context.local.pg, self.context.local.site());
+        if plan.runs_sql {
+            let source = &cutover.plan.source.node;
+            let sql: String = if *source == self.context.config.name {
+                self.started_sql()?
+            } else {
+                let call = PeerCall::Cutover(CutoverCall::Upgrade(UpgradeCall::Sql));
+                call_other_member(&self.context, source, &call, SLOW_CALL_LIMIT).await?
+            };
+            script::store(pg, &sql).map_err(text)?;
+        }
         let new = site.programs.locate(plan.to, plan.pg_bin.as_deref()).await.map_err(text)?;
         prepare_upgrade(pg, &Workspace::new(&site.dir, site.run_as, cutover.id), &new).await.map_err(text)
     }
 
     /// The primary's job in the step `Finish`. The epoch has already requested the backup.
-    pub async fn finish(&self, progress: &(dyn Fn(String) + Sync)) -> Result<(), String> {
+    pub async fn finish(&self, plan: &UpgradePlan, progress: &(dyn Fn(String) + Sync)) -> Result<(), String> {
         progress("collecting statistics".into());
         let analyzed = maintenance::analyze(&self.context.local.pg).await.map_err(text);
         if self.context.store.state().settings.backup.is_enabled() {
             progress("waiting for a full backup".into());
         }
         let backed_up = backups::epoch::wait_for_backup(&self.backups).await;
-        let problems: Vec<String> = [backed_up, analyzed].into_iter().filter_map(Result::err).collect();
+        let mut problems = Vec::new();
+        if plan.runs_sql {
+            problems.extend(script::failure(&self.context.local.pg));
+        }
+        problems.extend([backed_up, analyzed].into_iter().filter_map(Result::err));
         if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
     }
 
@@ -106,6 +123,10 @@ impl UpgradeService {
             return Ok(UpgradeCheck { from, to, ..UpgradeCheck::default() });
         }
         consequences::check_versions(from, to)?;
+        // The participants of a running upgrade may still need the SQL of the latest check.
+        if let Some(running) = state.cutover_operation() {
+            return Err(plan::refused(&CommandRefusal::OperationRunning(running.kind)));
+        }
         let mut latest = self.latest.lock();
         let same = latest
             .as_ref()
@@ -124,6 +145,11 @@ impl UpgradeService {
         let mut task = JoinSet::new();
         task.spawn(run_while_watched(checks.clone(), self.latest.clone()));
         Ok(latest.insert(Latest { checks, polled: Instant::now(), _task: task }).checks.report())
+    }
+
+    fn started_sql(&self) -> Result<String, String> {
+        let sql = self.latest.lock().as_ref().and_then(|latest| latest.checks.request.sql.clone());
+        sql.ok_or_else(|| "the primary's agent no longer has the SQL. Repeat the command".into())
     }
 
     fn find_check(&self, id: u64) -> Result<Arc<Checks>, CodedError> {

@@ -15,7 +15,7 @@ use cluster::epoch::{
     ShutdownPoint, UpgradePlan,
 };
 use cluster::incident::{Incident, IncidentSubject};
-use cluster::operation::{OperationChange, OperationKind, Outcome, RotationStep, Update};
+use cluster::operation::{OperationChange, OperationKind, Outcome, RestoredCopy, RotationStep, Update};
 use cluster::plan::{ScheduledTask, Task};
 use cluster::report::{
     Grant, GrantRound, LeaderReport, Progress, RecruitReply, Report, ServerReport, ServerState,
@@ -520,15 +520,22 @@ fn cutovers() -> Vec<(&'static str, Value)> {
         partners: [MemberId::new(node("n2"), 1)].into(),
         pause_limit_ms: 45_000,
     };
-    let upgrade =
-        plan(Purpose::Upgrade(UpgradePlan { from: 15, to: 18, pg_bin: Some("/opt/18/bin".into()) }));
+    let upgrade = plan(Purpose::Upgrade(UpgradePlan {
+        from: 15,
+        to: 18,
+        pg_bin: Some("/opt/18/bin".into()),
+        runs_sql: true,
+    }));
     let restore = plan(Purpose::Restore(RestorePlan {
         target: "latest".into(),
         history: Lineage::initdb(),
         backup: "F".into(),
         keeps_superuser_password: true,
+        pause: true,
     }));
     let updates = [
+        CutoverUpdate::Restored(restored_copy()),
+        CutoverUpdate::Confirmed,
         CutoverUpdate::Prepared { member: member.clone(), base: None },
         CutoverUpdate::Stopped { term, at: at.clone() },
         CutoverUpdate::Staged { member: member.clone(), base: Some(at.clone()) },
@@ -571,4 +578,13 @@ fn cutovers() -> Vec<(&'static str, Value)> {
     let commands =
         changes.map(|change| Command { at_ms: 9, by: node("n1"), change: Change::Cutover(change) });
     commands.map(|command| sample("command", &command)).chain([sample("state", &state)]).collect()
+}
+
+fn restored_copy() -> RestoredCopy {
+    RestoredCopy {
+        member: node("n1"),
+        last_commit: Some("noon".into()),
+        backup_ended: "ten".into(),
+        host: Some("/s".into()),
+    }
 }

@@ -23,6 +23,7 @@ use crate::pgbackrest::{Pgbackrest, kill_workers};
 use crate::process::{self, OUTAGE_LIMIT, REQUEST_LIMIT};
 
 const AUTO_CONF: &str = "postgresql.auto.conf";
+const CONTROL_FILE: &str = "pg_control";
 const SPOOL: &str = "spool";
 /// The file that holds the target time in `pg_waldump`'s format, or `none`.
 const TARGET_TIME: &str = "target-time";
@@ -126,11 +127,7 @@ impl Files {
         if purpose == Purpose::InPlace {
             self.write("local-histories", "")?;
         }
-        self.write("pg_hba.conf", "local all all trust\n")?;
-        self.write("pg_ident.conf", "")?;
-        // PostgreSQL reads this file from the data directory whatever its configuration file is.
-        self.write(AUTO_CONF, &durable::text_if_exists(&self.pgdata.join(AUTO_CONF))?)?;
-        durable::remove(&self.pgdata.join(AUTO_CONF))?;
+        self.replace_own_files()?;
 
         let script =
             process::quoted(&[self.dir.join("fetch-wal.sh").display().to_string()]).replace('%', "%%");
@@ -150,6 +147,38 @@ impl Files {
             reached: None,
             next_xid,
         })
+    }
+
+    /// A standby changes the state in its control file, so a copy is kept.
+    pub fn prepare_inspection(&self, programs: &Programs) -> Result<()> {
+        let control = self.pgdata.join("global").join(CONTROL_FILE);
+        let contents = fs::read(&control).map_err(os::Error::file("read", &control))?;
+        durable::replace(&self.dir.join(CONTROL_FILE), &contents, self.run_as)?;
+        self.replace_own_files()?;
+        self.write("postgresql.conf", &(self.settings(Purpose::InPlace, programs) + "hot_standby = on\n"))?;
+        let file = if programs.differences.standby_signal { "standby.signal" } else { "recovery.conf" };
+        Ok(durable::replace(&self.pgdata.join(file), b"standby_mode = on\n", self.run_as)?)
+    }
+
+    pub fn finish_inspection(&self) -> Result<()> {
+        self.kill_processes();
+        if let Some(contents) = durable::read_if_exists(&self.dir.join(CONTROL_FILE))? {
+            durable::replace(&self.pgdata.join("global").join(CONTROL_FILE), &contents, self.run_as)?;
+        }
+        for name in ["standby.signal", "recovery.conf"] {
+            durable::remove(&self.pgdata.join(name))?;
+        }
+        self.finish()
+    }
+
+    /// Keeps the server from reading the source's authentication rules and `ALTER SYSTEM` settings.
+    fn replace_own_files(&self) -> Result<()> {
+        self.write("pg_hba.conf", "local all all trust\n")?;
+        self.write("pg_ident.conf", "")?;
+        // PostgreSQL reads this file from the data directory whatever its configuration file is.
+        self.write(AUTO_CONF, &durable::text_if_exists(&self.pgdata.join(AUTO_CONF))?)?;
+        durable::remove(&self.pgdata.join(AUTO_CONF))?;
+        Ok(())
     }
 
     /// Replaces the target time with the position of a record that must not be replayed.

@@ -61,7 +61,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     }
 }
 
-/// Prints the steps of the major upgrade or restore in place `id`. Fails unless it completes.
+/// Prints the steps of the major upgrade or restore in place `id`. Fails unless it completes or pauses.
 pub(super) async fn follow_cutover(
     kind: OperationKind,
     id: u64,
@@ -105,8 +105,12 @@ async fn list_since(revision: u64, globals: &Globals) -> Result<OperationList> {
     }
 }
 
-/// Follows the operation `id`, or else the latest one of this kind.
-async fn follow(kind: OperationKind, id: Option<u64>, globals: &Globals) -> Result<OperationStatus> {
+/// Follows the latest operation of this kind to its end, or the operation `id` until it ends or pauses.
+pub(super) async fn follow(
+    kind: OperationKind,
+    id: Option<u64>,
+    globals: &Globals,
+) -> Result<OperationStatus> {
     let mut newest = if let Some(id) = id { list_since(id, globals).await? } else { list(globals).await? };
     let mut shown: Option<OperationStatus> = None;
     let mut printed = (String::new(), Instant::now());
@@ -115,8 +119,13 @@ async fn follow(kind: OperationKind, id: Option<u64>, globals: &Globals) -> Resu
         else {
             bail!("TAN0134: no {kind} is on record. See 'tanist operation list'");
         };
-        if id.is_some() && operation.id != id {
-            bail!("TAN0134: the {kind} has ended, and another has started. See 'tanist history'");
+        if let Some(id) = id {
+            if operation.id != Some(id) {
+                bail!("TAN0134: the {kind} has ended, and another has started. See 'tanist history'");
+            }
+            if operation.restored.as_ref().is_some_and(|copy| copy.host.is_some()) {
+                return Ok(operation);
+            }
         }
         // The detail is missing whenever a member is slow to report it.
         let same_step = shown.as_ref().filter(|shown| shown.step == operation.step);

@@ -13,6 +13,7 @@ use anyhow::{Result, bail, ensure};
 use api::backups::RestoreBody;
 use backup::Recovery;
 use cluster::NodeId;
+use cluster::operation::OperationKind;
 use cluster::report::Progress;
 use host_config::RestoreSection;
 use os::sync::Mutex;
@@ -21,24 +22,21 @@ use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::backup::AccessFiles;
-use super::operation::remove_old_files;
+use super::operation::{self, remove_old_files};
 use crate::globals::Globals;
-use crate::output;
+use crate::output::{self, shell_word};
 use crate::setup::{HostArgs, StoreArgs, cluster_name, connect_hint, hand_over_unit, start_command};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// The options that act on an existing restore.
 const LATER: [&str; 3] = ["resume", "cancel", "remove_old"];
 /// The options that apply only to a new cluster.
-const NEW_CLUSTER: [&str; 12] = [
+const NEW_CLUSTER: [&str; 9] = [
     "repository",
     "AccessFiles",
     "stanza",
     "tablespace",
     "disable_jobs",
-    "pause",
-    "resume",
-    "cancel",
     "name",
     "cluster",
     "StoreArgs",
@@ -51,10 +49,10 @@ pub struct Args {
     #[arg(long, conflicts_with_all = NEW_CLUSTER)]
     in_place: bool,
     /// Return the running cluster to the state that the last restore in place replaced.
-    #[arg(long, conflicts_with_all = NEW_CLUSTER, conflicts_with_all = ["to", "timeline", "remove_old"])]
+    #[arg(long, conflicts_with_all = NEW_CLUSTER, conflicts_with_all = ["to", "timeline"], conflicts_with_all = LATER)]
     undo: bool,
     /// Delete the data files that a restore in place replaced. --undo does not need them.
-    #[arg(long, conflicts_with_all = NEW_CLUSTER)]
+    #[arg(long, conflicts_with_all = NEW_CLUSTER, conflicts_with_all = ["resume", "cancel"])]
     remove_old: bool,
     /// Backup repository to read: a directory, or an s3://, azure:// or gs:// address.
     #[arg(long, required_unless_present_any = LATER, required_unless_present_any = ["in_place", "undo"], conflicts_with_all = LATER)]
@@ -84,14 +82,14 @@ pub struct Args {
     /// Make the checks and show the plan, without restoring.
     #[arg(long, conflicts_with_all = LATER)]
     dry_run: bool,
-    /// Leave a server at the target, with read-only sessions by default and no network listener. On a member,
-    /// also give another --data-dir.
+    /// Stop at the target, and leave a server without a network listener for queries. For a new cluster on a
+    /// member, also give another --data-dir.
     #[arg(long, conflicts_with_all = LATER)]
     pause: bool,
-    /// Create the cluster from the paused restore in --data-dir, or continue one that failed.
+    /// Complete the paused or failed restore in --data-dir, or the paused one with --in-place.
     #[arg(long, conflicts_with_all = ["cancel", "AccessFiles"])]
     resume: bool,
-    /// Stop and delete the paused or interrupted restore in --data-dir.
+    /// Stop and delete the paused or interrupted restore in --data-dir, or the one with --in-place.
     #[arg(long, conflicts_with = "AccessFiles")]
     cancel: bool,
     /// Member name of this host; required to create the cluster. Give the other host options together with it.
@@ -110,10 +108,23 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     if args.remove_old {
         return remove_old_files(globals).await;
     }
+    if args.in_place && args.resume {
+        return in_place::resume(globals).await;
+    }
+    if args.in_place && args.cancel {
+        return operation::run(&operation::Args::Cancel { kind: OperationKind::RestoreInPlace }, globals)
+            .await;
+    }
     if args.in_place || args.undo {
         let (to, backup) = (args.to.clone(), args.backup.clone());
-        let body =
-            RestoreBody { to, undo: args.undo, backup, timeline: args.timeline, dry_run: args.dry_run };
+        let body = RestoreBody {
+            to,
+            undo: args.undo,
+            backup,
+            timeline: args.timeline,
+            dry_run: args.dry_run,
+            pause: args.pause,
+        };
         return in_place::run(body, globals).await;
     }
     let data_dir = args.host.data_dir()?;
@@ -227,10 +238,7 @@ fn position(summary: &Summary) -> String {
     } else {
         summary.lsn.as_ref().unwrap_or(target).clone()
     };
-    let time = match &summary.last_commit {
-        Some(at) => format!("The last transaction ended at {at}"),
-        None => format!("The backup ended at {}", summary.backup_ended),
-    };
+    let time = in_place::last_commit(summary.last_commit.as_deref(), &summary.backup_ended);
     format!("{place}, from backup {backup} on timeline {timeline}. {time}.")
 }
 
@@ -243,12 +251,6 @@ fn while_paused(sockets: &Path, data_dir: &Path, has_host: bool) -> String {
          Discard:      tanist restore --cancel --data-dir {dir}\n\
          Complete:     tanist restore --resume --data-dir {dir}{host}"
     )
-}
-
-pub(super) fn shell_word(word: impl AsRef<Path>) -> String {
-    let text = word.as_ref().display().to_string();
-    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
-    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 fn mapping(text: &str) -> Result<(String, PathBuf), &'static str> {

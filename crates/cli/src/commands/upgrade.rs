@@ -1,9 +1,10 @@
 //! `upgrade`: a major upgrade of PostgreSQL, and the tasks that are left to the operator afterward.
 
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 use api::upgrade::{CHECK_EXPIRED, StartUpgradeBody, UpgradeBody, UpgradeCheck};
 use api::{Client, ClientError, endpoints};
 use cluster::CommandRefusal;
@@ -14,13 +15,21 @@ use serde_json::json;
 
 use super::backup::list::earlier_window;
 use super::operation::{OUTAGE_LIMIT, POLL_INTERVAL, follow_cutover, remove_old_files};
-use super::restore::shell_word;
 use crate::globals::Globals;
-use crate::output::{self, sentence, span};
+use crate::output::{self, sentence, shell_word, span};
 
 /// The flags that apply only with `--to`.
-const UPGRADE_FLAGS: [&str; 6] =
-    ["pg_bin", "accept_pause", "skip_unreachable", "drop_slots", "detach_standby_clusters", "no_wait"];
+const UPGRADE_FLAGS: [&str; 7] = [
+    "pg_bin",
+    "accept_pause",
+    "skip_unreachable",
+    "drop_slots",
+    "detach_standby_clusters",
+    "sql_file",
+    "no_wait",
+];
+/// Half of what the API accepts in a request, which leaves room for escapes.
+const SQL_BYTES_MAX: u64 = 32 << 10;
 
 #[derive(clap::Args)]
 #[command(group = clap::ArgGroup::new("task").required(true))]
@@ -46,6 +55,9 @@ pub struct Args {
     /// Proceed although standby clusters must be created again.
     #[arg(long)]
     detach_standby_clusters: bool,
+    /// Run this psql script on the new primary, for up to 10 s, before clients are released.
+    #[arg(long, value_name = "FILE")]
+    sql_file: Option<PathBuf>,
     /// Return once the checks have passed and the upgrade has started.
     #[arg(long)]
     no_wait: bool,
@@ -68,8 +80,9 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 async fn upgrade(args: &Args, to: u32, globals: &Globals) -> Result<ExitCode> {
     let Args { accept_pause, skip_unreachable, drop_slots, detach_standby_clusters, .. } = *args;
     let pg_bin = args.pg_bin.clone();
+    let sql = args.sql_file.as_deref().map(read_sql).transpose()?;
     let body =
-        UpgradeBody { to, pg_bin, accept_pause, skip_unreachable, drop_slots, detach_standby_clusters };
+        UpgradeBody { to, pg_bin, accept_pause, skip_unreachable, drop_slots, detach_standby_clusters, sql };
     let client = globals.client()?;
     let mut check = wait_for_check(&client, &body, globals).await?;
     let finish = |check: &UpgradeCheck, changed: bool, said: String| {
@@ -110,6 +123,12 @@ async fn upgrade(args: &Args, to: u32, globals: &Globals) -> Result<ExitCode> {
         globals.print_text(&way_back(&client, check.from).await);
     }
     status
+}
+
+fn read_sql(file: &Path) -> Result<String> {
+    text_file::read_at_most(file, SQL_BYTES_MAX).map_err(|why| {
+        anyhow!("TAN1136: could not read {}: {why}. Nothing was changed; correct --sql-file", file.display())
+    })
 }
 
 /// How to return to the version `major`, according to what the repository holds now.

@@ -66,3 +66,10 @@ pub fn flush(written: std::io::Result<()>) -> Result<ExitCode> {
         Ok(()) | Err(_) => Ok(ExitCode::SUCCESS),
     }
 }
+
+/// Quotes an argument of a command that the operator is to paste into a shell.
+pub fn shell_word(word: impl AsRef<std::path::Path>) -> String {
+    let text = word.as_ref().display().to_string();
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
+    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}

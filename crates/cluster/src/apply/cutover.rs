@@ -13,7 +13,7 @@ use super::election::{check_opening_rule, check_term, record_election};
 use super::eligibility::check_eligible;
 use super::operation_record::check_conflicts;
 use crate::command::{Change, Command};
-use crate::epoch::{Cutover, CutoverChange, CutoverPlan, CutoverUpdate, Epoch, ShutdownPoint};
+use crate::epoch::{Cutover, CutoverChange, CutoverPlan, CutoverUpdate, Epoch, Purpose, ShutdownPoint};
 use crate::history::reason::Reason;
 use crate::member::{Member, MemberState};
 use crate::mutant::{Mutant, on};
@@ -63,7 +63,13 @@ pub(super) fn change(s: &mut ClusterState, c: &Command, change: &CutoverChange) 
     let step = operation.cutover_step().ok_or_else(step_ended)?;
     let began = operation.step_revision;
     match (update, step) {
-        (CutoverUpdate::Prepared { member, base }, CutoverStep::Prepare) => {
+        (CutoverUpdate::Restored(copy), CutoverStep::Prepare) => {
+            s.cutover_operation_mut().ok_or_else(step_ended)?.restored = Some(copy.clone());
+        }
+        (CutoverUpdate::Confirmed, CutoverStep::Prepare) => {
+            s.cutover_operation_mut().ok_or_else(step_ended)?.needs_confirmation = false;
+        }
+        (CutoverUpdate::Prepared { member, base }, CutoverStep::Prepare) if !operation.needs_confirmation => {
             if mark_ready(s, member, base.as_ref())? {
                 advance(s, CutoverStep::Stop);
             }
@@ -163,7 +169,8 @@ fn start(s: &mut ClusterState, c: &Command, term: Term, plan: &CutoverPlan) -> R
     }
     s.cutover =
         Some(Box::new(Cutover { id, plan: plan.clone(), timeline, ready, base: None, previous: None }));
-    s.operations.insert(kind, Operation::new(kind, id, c.by.clone()));
+    let needs_confirmation = matches!(&plan.purpose, Purpose::Restore(restore) if restore.pause);
+    s.operations.insert(kind, Operation { needs_confirmation, ..Operation::new(kind, id, c.by.clone()) });
     s.note(c, started);
     Ok(())
 }

@@ -18,6 +18,9 @@ pub struct RestorePlan {
     pub backup: String,
     /// Whether the superuser has the password that Tanist generated, which it then keeps.
     pub keeps_superuser_password: bool,
+    /// Whether the operation waits for a confirmation once the source has reached the target.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub pause: bool,
 }
 
 impl RestorePlan {

@@ -12,4 +12,8 @@ pub struct UpgradePlan {
     pub to: u32,
     /// The directory of the new programs, if it is not in a usual location.
     pub pg_bin: Option<String>,
+    /// Whether the operator's SQL runs before the first term opens. Its text may hold passwords, so only the
+    /// participants store it.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub runs_sql: bool,
 }

@@ -101,7 +101,11 @@ impl ClusterState {
             | OperationKind::PasswordRotation
             | OperationKind::MajorUpgrade
             | OperationKind::RestoreInPlace => {
-                self.running_operation(kind).map(|operation| operation.step.to_string())
+                let operation = self.running_operation(kind)?;
+                if operation.paused_copy().is_some() {
+                    return Some("waiting for 'tanist restore --in-place --resume'".into());
+                }
+                Some(operation.step.to_string())
             }
         }
     }

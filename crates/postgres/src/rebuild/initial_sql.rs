@@ -4,7 +4,7 @@
 //! so the cluster has the effects of exactly one complete run. Single-user mode would not do: extensions need their
 //! preloaded libraries, and scripts expect `psql`.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 use os::durable;
 use tokio::time::timeout;
 
-use crate::command::output;
+use crate::command::script;
 use crate::command::temporary_server::{Isolation, Lifetime, TemporaryServer};
 use crate::config::ServerConfig;
 use crate::error::{Error, Result};
@@ -135,37 +135,16 @@ async fn run_scripts(
     scripts: &[(String, String)],
     work: &Path,
 ) -> Result<()> {
-    // The last command fails in a transaction block, which psql would otherwise roll back silently.
-    let args = ["-Xqw", "-o/dev/null", "-vON_ERROR_STOP=1", "-vVERBOSITY=terse", "-f-", "-cDISCARD ALL"];
     let copy = work.join("script");
     for (name, text) in scripts {
         tracing::info!("running first_start.{name}");
         durable::replace(&copy, text.as_bytes(), pg.site.run_as)?;
-        let mut psql = pg.program("psql", &args.map(String::from));
-        psql.env("PGHOST", socket_dir(pg))
-            .env("PGPORT", port.to_string())
-            .envs([("PGUSER", SUPERUSER), ("PGDATABASE", database), ("PGCLIENTENCODING", "UTF8")])
-            .stdin(File::open(&copy).map_err(Error::file("open", &copy))?);
-        let ended = output("psql", psql).await?;
-        if !ended.status.success() {
-            return Err(Error::FirstStart(format!(
-                "{name}: {}",
-                failure(&String::from_utf8_lossy(&ended.stderr))
-            )));
-        }
+        let mut psql = pg.program("psql", &[]);
+        psql.env("PGHOST", socket_dir(pg)).env("PGPORT", port.to_string());
+        psql.envs([("PGUSER", SUPERUSER), ("PGDATABASE", database)]);
+        script::run(psql, &copy).await.map_err(|why| Error::FirstStart(format!("{name}: {why}")))?;
     }
     Ok(())
-}
-
-/// The error in the output of `psql`, without the quoted token of a syntax error, which may be a password.
-fn failure(stderr: &str) -> String {
-    let is_error = |line: &&str| ["ERROR:  ", "FATAL:  ", "error: "].iter().any(|level| line.contains(level));
-    let line = stderr.lines().find(is_error).or_else(|| stderr.lines().next_back()).unwrap_or("psql failed");
-    if line.starts_with("ERROR:  DISCARD ALL") {
-        return "a transaction is left open; add COMMIT".into();
-    }
-    let line = line.split_once(" at or near ").map_or(line, |(start, _)| start);
-    line.replacen("psql:<stdin>:", "line ", 1).replacen("ERROR:  ", "", 1)
 }
 
 fn server_failure(why: &str) -> Error {

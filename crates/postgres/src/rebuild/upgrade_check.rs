@@ -9,6 +9,7 @@ mod host;
 pub mod maintenance;
 mod rehearsal;
 mod scratch;
+pub mod script;
 
 pub use contents::{Database, Needs, Survey, survey};
 pub use host::{HostFindings, check_host};

@@ -60,7 +60,12 @@ impl Checks {
     ) -> Self {
         let (to, step) = (request.to, Some("checking the cluster".to_string()));
         Self {
-            upgrade: UpgradePlan { from, to, pg_bin: request.pg_bin.clone() },
+            upgrade: UpgradePlan {
+                from,
+                to,
+                pg_bin: request.pg_bin.clone(),
+                runs_sql: request.sql.is_some(),
+            },
             report: Mutex::new(UpgradeCheck { id, from, to, step, ..UpgradeCheck::default() }),
             passed: Mutex::default(),
             request,

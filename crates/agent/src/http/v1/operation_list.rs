@@ -3,7 +3,7 @@
 use api::operations::{OperationList, OperationStatus};
 use cluster::CommandRefusal;
 use cluster::command::Change;
-use cluster::operation::{OperationChange, OperationKind};
+use cluster::operation::{Operation, OperationChange, OperationKind, RestoredCopy};
 
 use super::operations::cancel_restart;
 use super::switchover::cancel_switchover;
@@ -28,10 +28,16 @@ pub(crate) async fn list_operations(api: ApiState, _: Request) -> HttpResult<Ope
             outcome: progress.outcome,
             error: progress.error,
             at_ms: progress.at_ms,
+            restored: state.operations.get(&kind).and_then(restored_copy),
         })
     };
     let operations = OperationKind::ALL.into_iter().filter_map(status).collect();
     Ok(OperationList { revision: state.revision, operations })
+}
+
+fn restored_copy(operation: &Operation) -> Option<RestoredCopy> {
+    let host = operation.paused_copy().and_then(|copy| copy.host.clone());
+    Some(RestoredCopy { host, ..operation.restored.clone()? })
 }
 
 pub(crate) async fn cancel_operation(api: ApiState, kind: String, request: Request) -> CommandResult {

@@ -3,13 +3,19 @@
 use std::time::Duration;
 
 use api::backups::{RestoreBody, RestoreSummary};
-use cluster::epoch::{Purpose, RestorePlan};
+use cluster::command::Change;
+use cluster::epoch::{CutoverChange, CutoverUpdate, Purpose, RestorePlan};
+use cluster::operation::OperationKind;
 
 use super::backups::require_repository;
 use crate::backups::calls;
 use crate::cutovers::plan;
 use crate::http::ApiState;
-use crate::http::reply::{HttpResult, Request, bad_request, coded_refusal, require_membership};
+use crate::http::idempotent::unchanged;
+use crate::http::reply::{
+    CommandResult, HttpResult, Request, bad_request, coded_refusal, conflict, done, require_membership,
+    submit, submit_refusal,
+};
 
 /// The primary archives its last WAL, and the participants exchange their directories.
 const EXPECTED_PAUSE: Duration = Duration::from_secs(10);
@@ -25,9 +31,12 @@ pub(crate) async fn restore_in_place(
         return Err(bad_request("the request needs either a target or 'undo'", USAGE));
     }
     require_repository(&api.store.state())?;
-    let (term, mut cutover) =
-        plan::plan(&dispatcher.context, Purpose::Restore(RestorePlan::default()), EXPECTED_PAUSE)
-            .map_err(coded_refusal)?;
+    let (term, mut cutover) = plan::plan(
+        &dispatcher.context,
+        Purpose::Restore(RestorePlan { pause: body.pause, ..RestorePlan::default() }),
+        EXPECTED_PAUSE,
+    )
+    .map_err(coded_refusal)?;
     let proposal =
         calls::plan_restore(&dispatcher.backups, &cutover, body.clone()).await.map_err(coded_refusal)?;
     let mut summary = RestoreSummary {
@@ -45,4 +54,18 @@ pub(crate) async fn restore_in_place(
             Some(plan::start(&dispatcher.context, term, cutover).await.map_err(coded_refusal)?);
     }
     Ok(summary)
+}
+
+pub(crate) async fn resume_restore(api: ApiState, _: Request) -> CommandResult {
+    require_membership(&api)?;
+    let state = api.store.read().await.map_err(submit_refusal)?;
+    let Some(operation) = state.running_operation(OperationKind::RestoreInPlace) else {
+        return Err(conflict("TAN1155", "no restore in place is paused", "See 'tanist operation list'"));
+    };
+    if !operation.needs_confirmation {
+        return Ok(unchanged(&state, "the restore is not paused".to_string()));
+    }
+    let change = CutoverChange::Update { id: operation.id, update: CutoverUpdate::Confirmed };
+    let state = submit(&api, Change::Cutover(change)).await?;
+    Ok(done(&state, "the restore continues", false))
 }

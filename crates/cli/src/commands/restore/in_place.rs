@@ -5,16 +5,21 @@ use std::process::ExitCode;
 use anyhow::Result;
 use api::backups::{RestoreBody, RestoreSummary};
 use api::endpoints;
-use cluster::operation::OperationKind;
-use serde_json::json;
+use api::operations::OperationStatus;
+use backup::Recovery;
+use cluster::operation::{OperationKind, RestoredCopy};
+use postgres::roles::SUPERUSER;
+use serde_json::{Value, json};
 
-use crate::commands::operation::follow_cutover;
+use crate::commands::operation::{self, follow_cutover};
 use crate::globals::Globals;
 use crate::output;
 
+const KIND: OperationKind = OperationKind::RestoreInPlace;
+
 pub async fn run(body: RestoreBody, globals: &Globals) -> Result<ExitCode> {
     let client = globals.client()?;
-    if !body.dry_run && !globals.yes {
+    if !body.dry_run && !body.pause && !globals.yes {
         let check = RestoreBody { dry_run: true, ..body.clone() };
         let planned = client.call(endpoints::restore_in_place(&check)).await?;
         globals.confirm(describe("This restores", &planned).trim_end_matches('.'))?;
@@ -27,16 +32,54 @@ pub async fn run(body: RestoreBody, globals: &Globals) -> Result<ExitCode> {
         let text = format!("{}\nNothing was changed.", describe("Would restore", &summary));
         return output::finish(globals.json, &document, &text);
     };
-    if globals.yes {
+    if globals.yes || body.pause {
         globals.print_text(&describe("Restoring", &summary));
     }
-    let problem = follow_cutover(OperationKind::RestoreInPlace, id, globals).await?.error;
-    document["problem"] = json!(problem);
+    report(follow_cutover(KIND, id, globals).await?, &summary.target, document, globals)
+}
+
+pub async fn resume(globals: &Globals) -> Result<ExitCode> {
+    globals.confirm("This replaces the database with the restored copy, and discards all later commits")?;
+    globals.client()?.call(endpoints::resume_restore()).await?;
+    let ended = operation::follow(KIND, None, globals).await?;
+    report(ended, "the target", json!({ "changed": true, "state": "restored" }), globals)
+}
+
+/// Says how recent a restored database is. Recovery knows no time unless it has replayed the end of a transaction.
+pub fn last_commit(time: Option<&str>, backup_ended: &str) -> String {
+    match time {
+        Some(at) => format!("The last transaction ended at {at}"),
+        None => format!("The backup ended at {backup_ended}"),
+    }
+}
+
+fn report(ended: OperationStatus, target: &str, mut document: Value, globals: &Globals) -> Result<ExitCode> {
+    document["problem"] = json!(ended.error);
+    let mut time = String::new();
+    if let Some(copy) = &ended.restored {
+        document["last_commit"] = json!(copy.last_commit);
+        time = format!(" {}.", last_commit(copy.last_commit.as_deref(), &copy.backup_ended));
+    }
+    if let Some(RestoredCopy { member, host: Some(host), .. }) = &ended.restored {
+        document["state"] = json!("paused");
+        document["member"] = json!(member);
+        document["host"] = json!(host);
+        document["port"] = json!(Recovery::PORT);
+        document["user"] = json!(SUPERUSER);
+        let text = format!(
+            "Paused at {target}.{time} The cluster still serves its current data.\n\n\
+             On {member}, connect with: psql -h {} -p {} -U {SUPERUSER} DATABASE\n\
+             Discard:  tanist restore --in-place --cancel\n\
+             Complete: tanist restore --in-place --resume",
+            output::shell_word(host),
+            Recovery::PORT
+        );
+        return output::finish(globals.json, &document, &text);
+    }
     let text = format!(
-        "Restored the cluster to {}.{}\nThe other standbys rejoin and a full backup runs in the background. 'tanist \
-         restore --remove-old' frees the space of the replaced files.",
-        summary.target,
-        problem.map(|why| format!("\nWarning: {why}")).unwrap_or_default()
+        "Restored the cluster to {target}.{time}{}\nThe other standbys rejoin and a full backup runs in the background. \
+         'tanist restore --remove-old' frees the space of the replaced files.",
+        ended.error.map(|why| format!("\nWarning: {why}")).unwrap_or_default()
     );
     output::finish(globals.json, &document, &text)
 }

@@ -201,6 +201,8 @@ impl Workspace {
         self.owner.with_file_permissions(|| {
             durable::remove(&self.root.join(COMPLETE))?;
             durable::remove(&self.root.join(PREPARED))?;
+            // The scratch directory may record that the staged files are usable.
+            remove_tree(&self.scratch())?;
             for part in self.parts().iter().chain([&self.root]) {
                 // Until the old files are gone, the workspace must still count as installed.
                 remove_tree(&part.join(OLD))?;

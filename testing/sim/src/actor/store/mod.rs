@@ -252,6 +252,8 @@ pub fn kind_of(change: &Change) -> &'static str {
         Change::Backup(_) => "backup",
         Change::Cutover(CutoverChange::Start { .. }) => "cutover-start",
         Change::Cutover(CutoverChange::Update { update, .. }) => match update {
+            CutoverUpdate::Restored(_) => "restored",
+            CutoverUpdate::Confirmed => "confirmed",
             CutoverUpdate::Prepared { .. } => "prepared",
             CutoverUpdate::Stopped { .. } => "stopped",
             CutoverUpdate::Staged { .. } => "staged",
