@@ -155,7 +155,7 @@ async fn prepare(service: &CutoverService, cutover: &Cutover, me: &MemberId) -> 
 
 async fn finish(service: &CutoverService, epoch: &Epoch) -> CutoverUpdate {
     let finished = match &epoch.plan.purpose {
-        Purpose::Upgrade(plan) => service.upgrades.finish(plan, &|doing| service.show(doing)).await,
+        Purpose::Upgrade(plan) => service.upgrades.finish(epoch.id, plan, &|doing| service.show(doing)).await,
         Purpose::Restore(_) => restore::finish(service, epoch).await,
     };
     service.show("waiting for the standbys".into());

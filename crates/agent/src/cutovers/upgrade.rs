@@ -9,12 +9,12 @@ mod consequences;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::upgrade::{CHECK_EXPIRED, UpgradeBody, UpgradeCheck};
+use api::upgrade::{CHECK_EXPIRED, ExtensionUpdate, UpgradeBody, UpgradeCheck};
 use cluster::epoch::{Cutover, Purpose, UpgradePlan};
 use cluster::{ClusterState, CodedError, CommandRefusal};
 use os::sync::Mutex;
 use postgres::cutover::{Workspace, prepare_upgrade};
-use postgres::upgrade_check::{self, HostFindings, Needs, maintenance, script};
+use postgres::upgrade_check::{self, HostFindings, Needs, maintenance, script, statistics};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -66,14 +66,16 @@ impl UpgradeService {
                 to_answer(self.poll_host(check, plan, *needs).await)
             }
             UpgradeCall::Sql => to_answer(self.started_sql()?),
-            UpgradeCall::ExtensionUpdates => {
-                let survey = upgrade_check::survey(pg).await.map_err(text)?;
-                to_answer(consequences::extension_updates(&survey, &survey.default_versions))
-            }
+            UpgradeCall::ExtensionUpdates => to_answer(self.extension_updates().await.map_err(text)?),
             UpgradeCall::UpdateExtension { database, name } => {
                 to_answer(maintenance::update_extension(pg, &database, &name).await.map_err(text)?)
             }
         }
+    }
+
+    pub async fn extension_updates(&self) -> postgres::Result<Vec<ExtensionUpdate>> {
+        let survey = upgrade_check::survey(&self.context.local.pg).await?;
+        Ok(consequences::extension_updates(&survey, &survey.default_versions))
     }
 
     /// A participant's job in the step `Prepare`.
@@ -90,13 +92,22 @@ impl UpgradeService {
             script::store(pg, &sql).map_err(text)?;
         }
         let new = site.programs.locate(plan.to, plan.pg_bin.as_deref()).await.map_err(text)?;
-        prepare_upgrade(pg, &Workspace::new(&site.dir, site.run_as, cutover.id), &new).await.map_err(text)
+        let workspace = Workspace::new(&site.dir, site.run_as, cutover.id);
+        prepare_upgrade(pg, &workspace, &new).await.map_err(text)?;
+        statistics::remember(pg, &workspace).await.map_err(text)
     }
 
     /// The primary's job in the step `Finish`. The epoch has already requested the backup.
-    pub async fn finish(&self, plan: &UpgradePlan, progress: &(dyn Fn(String) + Sync)) -> Result<(), String> {
+    pub async fn finish(
+        &self,
+        id: u64,
+        plan: &UpgradePlan,
+        progress: &(dyn Fn(String) + Sync),
+    ) -> Result<(), String> {
         progress("collecting statistics".into());
-        let analyzed = maintenance::analyze(&self.context.local.pg).await.map_err(text);
+        let site = self.context.local.site();
+        let workspace = Workspace::new(&site.dir, site.run_as, id);
+        let analyzed = statistics::collect(&self.context.local.pg, &workspace).await.map_err(text);
         if self.context.store.state().settings.backup.is_enabled() {
             progress("waiting for a full backup".into());
         }

@@ -8,7 +8,7 @@ use cluster::epoch::UpgradePlan;
 use itertools::Itertools;
 use postgres::consumers::CONFIRMATION_LIMIT;
 use postgres::upgrade_check::Survey;
-use postgres::upgrade_check::maintenance::KEEPS_STATISTICS_SINCE;
+use postgres::upgrade_check::statistics::KEEPS_STATISTICS_SINCE;
 use postgres::version::TABLE;
 
 use crate::base::snapshot::Snapshot;

@@ -11,8 +11,8 @@ use cluster::epoch::UpgradePlan;
 
 use super::client::Client;
 use super::contents::Survey;
-use super::maintenance::KEEPS_STATISTICS_SINCE;
 use super::scratch::Scratch;
+use super::statistics::KEEPS_STATISTICS_SINCE;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::programs::Programs;
