@@ -1,10 +1,13 @@
 //! The work around the pause of a major upgrade or a restore in place.
 //!
 //! An operation starts through `plan`. `jobs` runs the background work of `upgrade` and `restore`, and `calls`
-//! connects the members. All share a [`service::CutoverService`].
+//! connects the members. `leftovers` and `lost_slots` report what an operation has left behind.
+//! All share a [`service::CutoverService`].
 
 pub(crate) mod calls;
 pub(crate) mod jobs;
+pub(crate) mod leftovers;
+pub(crate) mod lost_slots;
 pub(crate) mod plan;
 mod restore;
 pub(crate) mod service;

@@ -219,6 +219,8 @@ fn spawn_sync_tasks(dispatcher: &Dispatcher) {
         runtime.spawn(settings::keep_applied(local.clone(), shared.clone(), store.clone(), me.clone()));
         runtime.spawn(backups::start(dispatcher.backups.clone()));
         runtime.spawn(cutovers::jobs::run(dispatcher.cutovers.clone()));
+        runtime.spawn(cutovers::leftovers::run(dispatcher.cutovers.clone()));
+        runtime.spawn(cutovers::lost_slots::run(dispatcher.context.clone()));
         runtime.spawn(relay::start(config.clone(), peers.clone(), store.clone()));
         runtime.spawn(proxy::keep_file_current(config.clone(), store.clone()));
         runtime.spawn(slot_copies::synchronize(local.clone(), peers.clone(), shared.clone(), me.clone()));

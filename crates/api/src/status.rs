@@ -77,6 +77,9 @@ pub struct Status {
     /// Scheduled operations, earliest first.
     #[serde(default)]
     pub plans: Vec<PlanStatus>,
+    /// What a major upgrade or a restore in place has left to the operator, in sentences. It does not affect health.
+    #[serde(default)]
+    pub remaining_work: Vec<String>,
     /// Status of etcd; absent with the embedded state store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd: Option<EtcdStatus>,

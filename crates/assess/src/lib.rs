@@ -5,6 +5,7 @@
 
 mod backups;
 mod checks;
+mod leftovers;
 mod member_problems;
 mod notes;
 mod problems;
@@ -67,6 +68,7 @@ pub fn status_with(
     if let Some(observers) = Observers::of(state, reports) {
         rds::complete(&mut status, &observers);
     }
+    leftovers::add(&mut status, state, reports);
     // Without a primary every proxy holds its clients, and the cause is listed already.
     if status.writable {
         status.problems.extend(proxies.iter().filter_map(proxy_problem));

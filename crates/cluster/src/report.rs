@@ -295,6 +295,20 @@ pub struct ServerReport {
     /// not be started, whatever `pg_upgrade` does in the directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub frozen: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leftovers: Option<Box<Leftovers>>,
+}
+
+/// What major upgrades and restores in place have left for the operator.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Leftovers {
+    /// The space that removing the replaced data directories would free.
+    pub replaced_bytes: u64,
+    /// The work that remains in the databases, in sentences. Only the primary reports it.
+    pub tasks: Vec<String>,
+    /// The logical slots that a failed operation has lost.
+    pub lost_slots: Vec<String>,
 }
 
 impl ServerReport {

@@ -11,7 +11,9 @@ use tokio::time::timeout;
 
 use super::service::CutoverService;
 use super::{jobs, plan};
-use crate::rpc::{CallResult, CutoverCall, PeerCall, SLOW_CALL_LIMIT, call_other_member, to_answer};
+use crate::rpc::{
+    CallResult, CutoverCall, PeerCall, SLOW_CALL_LIMIT, UpgradeCall, call_other_member, to_answer,
+};
 
 /// The timeout for asking a member for its progress. It is short, because progress is optional.
 const PROGRESS_LIMIT: Duration = Duration::from_millis(250);
@@ -20,13 +22,21 @@ const PROGRESS_LIMIT: Duration = Duration::from_millis(250);
 pub(crate) async fn answer(service: Arc<CutoverService>, call: CutoverCall) -> CallResult {
     let runtime = service.context.runtime.clone();
     let answering = async move {
-        match call {
+        let tidies = matches!(
+            call,
+            CutoverCall::RemoveOld { .. } | CutoverCall::Upgrade(UpgradeCall::UpdateExtension { .. })
+        );
+        let answer = match call {
             CutoverCall::Progress => to_answer(service.progress.lock().clone()),
             CutoverCall::RemoveOld { up_to } => {
                 to_answer(service.discard(move |old| old.id() <= up_to && old.is_installed()).await?)
             }
             CutoverCall::Upgrade(call) => service.upgrades.answer(call).await,
+        };
+        if tidies {
+            service.tidied.notify_one();
         }
+        answer
     };
     runtime.spawn(answering).await.map_err(|why| why.to_string())?
 }

@@ -9,6 +9,7 @@ use os::sync::Mutex;
 use postgres::blocking::off_loop;
 use postgres::cutover::Workspace;
 use store::SubmitError;
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::upgrade::UpgradeService;
@@ -27,12 +28,21 @@ pub(crate) struct CutoverService {
     pub(super) progress: Mutex<Option<String>>,
     /// How far the undo of the restore with this ID has been verified.
     pub(super) undo: Mutex<(u64, UndoCheck)>,
+    /// Notified when a command has removed old files or updated an extension.
+    pub(super) tidied: Notify,
 }
 
 impl CutoverService {
     pub fn new(context: Arc<AgentContext>, backups: Arc<BackupService>) -> Self {
         let upgrades = UpgradeService::new(context.clone(), backups.clone());
-        Self { context, backups, upgrades, progress: Mutex::default(), undo: Mutex::default() }
+        Self {
+            context,
+            backups,
+            upgrades,
+            progress: Mutex::default(),
+            undo: Mutex::default(),
+            tidied: Notify::new(),
+        }
     }
 
     pub(super) fn show(&self, doing: String) {

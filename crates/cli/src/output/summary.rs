@@ -111,14 +111,15 @@ pub fn backups(s: &Status, clock: &Clock) -> Option<String> {
     ))
 }
 
-/// One line for each running or scheduled operation.
+/// One line for each running or scheduled operation, and for the work that one has left.
 pub fn operations(s: &Status, clock: &Clock) -> Vec<String> {
     let restarts = (!s.restarts.is_empty())
         .then(|| format!("Restart in progress; remaining: {}.", s.restarts.join(", ")));
     let plan = |p: &PlanStatus| {
         format!("Scheduled for {} {}: {}.", clock.date_time(p.at_ms), clock.zone(p.at_ms), p.what)
     };
-    restarts.into_iter().chain(s.plans.iter().map(plan)).collect()
+    let work = s.remaining_work.iter().map(|task| format!("To do: {task}"));
+    restarts.into_iter().chain(s.plans.iter().map(plan)).chain(work).collect()
 }
 
 /// A member's role for display. The API calls the primary `leader`.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::{Duration, Instant};
 
-use cluster::report::{LeaderReport, ServerReport, ServerState, StandbyProgress};
+use cluster::report::{LeaderReport, Leftovers, ServerReport, ServerState, StandbyProgress};
 use cluster::write_check::ActivitySample;
 use cluster::{Lsn, MemberId, Term, Timeline};
 use guard::tree;
@@ -133,6 +133,7 @@ pub struct Prober {
     replies: Mutex<ReplyTracker>,
     write_check: Mutex<WriteCheck>,
     missing_extensions: Mutex<Vec<String>>,
+    leftovers: Mutex<Leftovers>,
 }
 
 impl Prober {
@@ -150,6 +151,7 @@ impl Prober {
             replies: Mutex::default(),
             write_check: Mutex::default(),
             missing_extensions: Mutex::default(),
+            leftovers: Mutex::default(),
         }
     }
 
@@ -167,6 +169,9 @@ impl Prober {
         self.parts.failures.recall_failure(&mut probe.server);
         self.parts.archiver.report_archiving(&mut probe.server, probe.leading.as_mut());
         probe.server.missing_extensions.clone_from(&self.missing_extensions.lock());
+        let leftovers = self.leftovers.lock().clone();
+        probe.server.leftovers =
+            if leftovers == Leftovers::default() { None } else { Some(Box::new(leftovers)) };
         probe.server.installed = self.installed.version(&self.pg.site.programs).await;
         probe
     }
@@ -181,6 +186,11 @@ impl Prober {
     /// The server-wide `synchronous_commit` that new sessions on the primary get, if it is known.
     pub fn synchronous_commit(&self) -> Option<String> {
         self.write_check.lock().synchronous_commit()
+    }
+
+    /// Changes `ServerReport::leftovers` for all later probes.
+    pub fn update_leftovers(&self, change: impl FnOnce(&mut Leftovers)) {
+        change(&mut self.leftovers.lock());
     }
 
     /// Sets `ServerReport::missing_extensions` for all later probes, including those of a stopped server.

@@ -12,7 +12,7 @@
 //! Base backups omit the outer name, and `pg_rewind` the inner one.
 
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use cluster::epoch::ShutdownPoint;
@@ -113,6 +113,14 @@ impl Workspace {
     #[must_use]
     pub fn is_installed(&self) -> bool {
         self.root.join(CLEARED).exists() && !self.pgdata().join("PG_VERSION").exists()
+    }
+
+    /// The space that [`Self::discard`] would free.
+    #[must_use]
+    pub fn unshared_bytes(&self) -> u64 {
+        self.owner.with_file_permissions(|| {
+            self.parts().iter().chain([&self.root]).map(|dir| unshared_bytes(dir)).sum()
+        })
     }
 
     /// Removes the staged and the replaced files.
@@ -218,6 +226,16 @@ impl Workspace {
 /// The error for a directory that cannot be staged or installed.
 pub(super) fn unusable(why: impl std::fmt::Display) -> Error {
     Error::Cutover { code: "TAN1105", why: format!("could not stage the new data directory: {why}") }
+}
+
+/// Omits the table files that `pg_upgrade` has linked, and follows no symbolic link.
+fn unshared_bytes(dir: &Path) -> u64 {
+    let size = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(found) if found.is_dir() => unshared_bytes(&entry.path()),
+        Ok(found) if found.nlink() == 1 => found.len(),
+        Ok(_) | Err(_) => 0,
+    };
+    fs::read_dir(dir).into_iter().flatten().flatten().map(size).sum()
 }
 
 fn home(dir: &NodeDir) -> PathBuf {

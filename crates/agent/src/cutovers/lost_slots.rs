@@ -1,0 +1,107 @@
+//! Reports the logical slots that were lost because a cutover ended in a failover.
+//!
+//! Any data member may become the next primary, so each keeps the names of the primary's slots during the operation.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::state::Phase;
+use cluster::{ClusterState, Term};
+use os::durable;
+use postgres::blocking::off_loop;
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use crate::base::context::AgentContext;
+use crate::rpc::{PeerCall, call_other_member};
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// In the member's directory. The operator removes it to accept a loss.
+const FILE: &str = "lost-slots.json";
+
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Record {
+    before: Option<SlotsBefore>,
+    lost: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct SlotsBefore {
+    operation: u64,
+    term: Term,
+    names: Vec<String>,
+}
+
+pub(crate) async fn run(context: Arc<AgentContext>) {
+    let mut states = context.store.watch();
+    loop {
+        let is_idle = observe(&context).await.is_ok_and(|record| record == Record::default());
+        if !is_idle || context.store.state().cutover.is_some() {
+            sleep(INTERVAL).await;
+        } else if states.wait_for(|state| state.cutover.is_some()).await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn observe(context: &AgentContext) -> postgres::Result<Record> {
+    let file = context.local.site().dir.dir().join(FILE);
+    let known: Record = serde_json::from_str(&durable::text_if_exists(&file)?).unwrap_or_default();
+    let state = context.store.state();
+    let mut record = known.clone();
+    let is_needed = state.cutover.is_some() || record != Record::default();
+    if is_needed && let Some(names) = primary_slots(context, &state).await {
+        record.update(&state, state.is_led_by(&context.config.name), names);
+    }
+    context.local.prober.update_leftovers(|all| all.lost_slots.clone_from(&record.lost));
+    if record == known {
+        return Ok(record);
+    }
+    let owner = context.local.site().run_as;
+    off_loop(move || {
+        if record == Record::default() {
+            durable::remove(&file)?;
+        } else {
+            durable::replace(&file, &serde_json::to_vec(&record).expect("names are plain values"), owner)?;
+        }
+        Ok(record)
+    })
+    .await
+}
+
+async fn primary_slots(context: &AgentContext, state: &ClusterState) -> Option<Vec<String>> {
+    let primary = &state.leadership.leader.as_ref()?.node;
+    if state.leadership.phase != Phase::Open {
+        None
+    } else if *primary == context.config.name {
+        context.local.slot_copies.slot_names().await.ok()
+    } else {
+        call_other_member(context, primary, &PeerCall::SlotNames, INTERVAL).await.ok()
+    }
+}
+
+impl Record {
+    /// `names` are the slots that the primary of `state` has.
+    fn update(&mut self, state: &ClusterState, is_primary: bool, names: Vec<String>) {
+        let term = state.leadership.term;
+        // A restarted agent may see an earlier state.
+        if self.before.as_ref().is_some_and(|before| (before.term, before.operation) > (term, state.revision))
+        {
+            return;
+        }
+        if let Some(before) = self.before.take() {
+            // An operation that takes effect loses only what its plan has announced.
+            let took_effect = state.epochs.iter().any(|epoch| epoch.id == before.operation);
+            if is_primary && before.term < term && !took_effect {
+                self.lost.extend(before.names);
+            }
+        }
+        self.lost.retain(|name| !names.contains(name));
+        if let Some(cutover) = &state.cutover
+            && !names.is_empty()
+        {
+            self.before = Some(SlotsBefore { operation: cutover.id, term, names });
+        }
+    }
+}
