@@ -72,9 +72,12 @@ fn standby_that_read_a_commit_lost_in_a_failover_has_the_deleted_rows_again() {
         let _frozen = fault::process::freeze(&senders);
         deletion.commit_and_read(&cluster, &[reader]).await;
 
+        let session = client(&cluster.stage.document().write_url).await;
+        session.batch_execute("SELECT 1").await.unwrap();
         cluster.stage.stop(reader);
         fault::kill_node(&cluster.stage, primary);
         cluster.next_term(term).await;
+        wait_until(|| session.is_closed(), "the proxy to disconnect its client").await;
         cluster.stage.start(reader).unwrap();
         let line = cluster.wait_until_rejoined(reader, since).await;
         assert_deletion_is_undone(&cluster, &[reader]);

@@ -118,7 +118,7 @@ async fn begin(name: &str, customize: impl FnOnce(&mut ClusterOptions)) -> TestC
     cluster
 }
 
-fn upgrade(cluster: &TestCluster, new: &Path) -> std::process::Command {
+pub fn upgrade(cluster: &TestCluster, new: &Path) -> std::process::Command {
     source::command(
         cluster,
         &["upgrade", "--to", &pg_major(new).to_string(), "--pg-bin", new.to_str().unwrap(), "--yes"],
@@ -294,9 +294,11 @@ async fn fail_to_start(cluster: &TestCluster, new: &Path) {
 
 async fn expect_rollback(cluster: &TestCluster, programs: &Path, message: &str) {
     let (stock, term) = (Stock::read(cluster).await, cluster.term().await);
-    let old = release(&sql(cluster, &cluster.leader().await, MAJOR));
+    let primary = cluster.leader().await;
+    let old = release(&sql(cluster, &primary, MAJOR));
     assert_fails(upgrade(cluster, programs), message);
     cluster.next_term(term).await;
+    assert_eq!(cluster.leader().await.name, primary.name);
     stock.check(cluster, &old, None).await;
 }
 

@@ -20,7 +20,7 @@ use crate::backups::source::{
 use crate::discarded_commits::{LongDeletion, assert_deletion_is_undone};
 use crate::harness::{FULL_COPY, REWIND, TestCluster, pg_bin, run_test, try_local_sql, wait_until};
 
-const ROWS: &str = "SELECT string_agg(id::text, ' ' ORDER BY id) FROM orders";
+pub const ROWS: &str = "SELECT string_agg(id::text, ' ' ORDER BY id) FROM orders";
 
 #[test]
 fn restore_in_place_keeps_exactly_the_rows_before_the_target_and_can_be_undone() {
@@ -305,7 +305,7 @@ fn soak_backup_from_before_an_upgrade_stays_restorable() {
 }
 
 /// Turns backups on, and returns the label of a backup with the empty table.
-async fn back_up_orders(cluster: &TestCluster, repository: &Repository) -> String {
+pub async fn back_up_orders(cluster: &TestCluster, repository: &Repository) -> String {
     enable(cluster, repository, &MANUAL).await;
     sql(cluster, &cluster.leader().await, "CREATE TABLE orders (id int PRIMARY KEY)");
     let label = backup(cluster, &["now"]).await;
@@ -314,13 +314,13 @@ async fn back_up_orders(cluster: &TestCluster, repository: &Repository) -> Strin
 }
 
 /// Returns a time just after the commit.
-async fn insert(cluster: &TestCluster, id: u32) -> String {
+pub async fn insert(cluster: &TestCluster, id: u32) -> String {
     let primary = cluster.leader().await;
     sql(cluster, &primary, &format!("INSERT INTO orders VALUES ({id})"));
     sql(cluster, &primary, "SELECT now()")
 }
 
-fn restore(cluster: &TestCluster, target: &str) -> Command {
+pub fn restore(cluster: &TestCluster, target: &str) -> Command {
     command(cluster, &["restore", "--in-place", "--yes", "--to", target])
 }
 
@@ -354,7 +354,7 @@ async fn assert_rebuilt(cluster: &TestCluster, node: &PlannedNode, revision: u64
     wait_until(is_rebuilt, "the rebuild").await;
 }
 
-async fn wait_until_rows(cluster: &TestCluster, rows: &str) {
+pub async fn wait_until_rows(cluster: &TestCluster, rows: &str) {
     assert_eq!(sql(cluster, &cluster.leader().await, ROWS), rows);
     cluster.whole().await;
     for node in cluster.stage.plan.data_nodes() {

@@ -206,3 +206,14 @@ fn restore_supersedes_only_directories_past_its_target() {
     assert!(!restored.is_superseded(&at(300)));
     assert!(complete(&staging(&three(), upgrade(), &["n2"])).is_superseded(&at(300)));
 }
+
+#[test]
+fn paused_restore_needs_level_6_and_stops_the_primary_only_after_a_confirmation() {
+    let paused = start(Purpose::Restore(RestorePlan { pause: true, ..RestorePlan::default() }), &[]);
+    assert_eq!((paused.level(), start(restore(), &[]).level()), (6, 5));
+    let s = must(&raised(&three()), "n1", paused);
+    let prepared = update(&s, CutoverUpdate::Prepared { member: member("n1"), base: Some(base(&s)) });
+    assert!(s.apply(&Command { at_ms: 0, by: node("n1"), change: prepared.clone() }).is_err());
+    let s = must(&s, "n2", update(&s, CutoverUpdate::Confirmed));
+    assert_eq!(must(&s, "n1", prepared).cutover_step(), Some(CutoverStep::Stop));
+}

@@ -18,12 +18,11 @@ use crate::proxy::client;
 pub const NEW_MAJOR: &str = "18";
 
 /// Scripts in place of the new version's programs. The rehearsal passes, because it uses workspace 0.
-const SERVER_WRAPPERS: [(&str, &str); 5] = [
+const SERVER_WRAPPERS: [(&str, &str); 4] = [
     ("initdb", r#"case "$*" in *pgsql_tmp.[1-9]*) gate Prepare ;; esac"#),
     ("pg_dumpall", r#"case "$*" in *--binary-upgrade*) gate Dump ;; esac"#),
     ("pg_upgrade", r#""$real" "$@" && gate Stage; exit"#),
     ("postgres", "gate Install"),
-    ("vacuumdb", "gate Finish"),
 ];
 const PGBACKREST: &str =
     r#"case " $* " in *" restore "*) gate Prepare ;; *" archive-push pg_wal/"*) gate Finish ;; esac"#;
@@ -134,6 +133,19 @@ impl Drop for Hold {
     }
 }
 
+/// Creates a table whose `ANALYZE` runs a wrapper.
+pub fn slow_statistics(wrappers: &Path) -> String {
+    format!(
+        "CREATE OR REPLACE FUNCTION gate() RETURNS void LANGUAGE sql
+           AS $$COPY (SELECT WHERE false) TO PROGRAM '{}/analyze'$$;
+         CREATE OR REPLACE FUNCTION gated(int) RETURNS int IMMUTABLE LANGUAGE plpgsql
+           AS 'BEGIN PERFORM public.gate(); RETURN $1; END';
+         CREATE TABLE IF NOT EXISTS held AS SELECT 1 AS one;
+         CREATE INDEX IF NOT EXISTS held_one ON held (gated(one))",
+        wrappers.display()
+    )
+}
+
 /// Returns a directory with a `tanist` whose members can be held, and with the new version's programs in `bin`.
 pub fn write_wrappers(name: &str) -> PathBuf {
     let dir = options(name).dir;
@@ -157,6 +169,7 @@ pub fn write_wrappers(name: &str) -> PathBuf {
     let pgbackrest = stdout(limited("sh").args(["-c", "command -v pgbackrest"]));
     wrap(dir.join("pgbackrest"), Path::new(&pgbackrest), PGBACKREST);
     wrap(dir.join("hook"), Path::new("true"), "gate Start");
+    wrap(dir.join("analyze"), Path::new("true"), "gate Finish");
     wrap(dir.join("tanist"), &binary(), TANIST);
     dir
 }

@@ -15,7 +15,7 @@ use fault_matrix::fault::process;
 use playground::layout::PlannedNode;
 use postgres::layout::WORKSPACES;
 
-use super::holds::{Hold, NEW_MAJOR, Point};
+use super::holds::{Hold, NEW_MAJOR, Point, slow_statistics};
 use crate::backups::source::{self, sql};
 use crate::harness::{TestCluster, try_local_sql, wait_until, wait_until_async};
 
@@ -69,6 +69,7 @@ impl Round {
         let (began, source) = (Instant::now(), cluster.leader().await);
         let first_client: u32 = sql(cluster, &source, "SELECT max(client) + 1 FROM ledger").parse().unwrap();
         sql(cluster, &source, CHANGE_STOCK);
+        sql(cluster, &source, &slow_statistics(wrappers));
         let (earlier_rows, old_major) =
             (sql(cluster, &source, &hash_below(first_client)), sql(cluster, &source, MAJOR));
         let options = |client| WriterOptions { client, pause: WRITE_INTERVAL, limit: INSERT_LIMIT };
