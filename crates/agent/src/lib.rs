@@ -27,7 +27,7 @@
 //! | `backups` | archiving, backups and restore tests |
 //! | `telemetry`, `wal_witness` | metrics and traces; the WAL that a witness keeps |
 //! | `rpc`, `wal_transfer` | calls to other agents; WAL from other agents |
-//! | `monitor`, `settings`, `rds_observer` | probes; applying settings; observing RDS |
+//! | `monitor`, `settings` | probes, also of RDS; applying settings |
 //! | `secret_rotation` | what each member knows during a password rotation |
 //! | `base` | paths, clocks, durable state, the snapshot, the `AgentContext` |
 #![forbid(unsafe_code)]
@@ -40,7 +40,6 @@ mod dispatch;
 mod http;
 mod membership;
 mod monitor;
-mod rds_observer;
 mod rotations;
 mod rpc;
 mod run;

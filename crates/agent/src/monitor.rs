@@ -6,4 +6,5 @@ mod initial_keys;
 pub(crate) mod overrides;
 pub(crate) mod primary_probe;
 pub(crate) mod probes;
+pub(crate) mod rds_observer;
 pub(crate) mod stamp;

@@ -38,7 +38,7 @@ use crate::membership::follow::follow_members;
 use crate::membership::startup::{leave_cluster, open_or_join};
 use crate::membership::{admit, bootstrap, first_commit, removal};
 use crate::monitor::disk_watch::DiskWatch;
-use crate::monitor::{checkup, overrides, primary_probe, probes, stamp};
+use crate::monitor::{checkup, overrides, primary_probe, probes, rds_observer, stamp};
 use crate::rotations::coordinator;
 use crate::run::{Agent, Channels};
 use crate::security::certificates::{CertificateManager, ROTATION_LIMIT};
@@ -51,7 +51,7 @@ use crate::standby_cluster::StandbyCluster;
 use crate::telemetry::{incidents, proxy_errors, traces};
 use crate::wal_witness::receiver::WalWitness;
 use crate::wal_witness::retention;
-use crate::{backups, http, rds_observer};
+use crate::{backups, http};
 
 /// Forwards deadlines to the guard, and also enforces them on a separate thread, which a stalled runtime
 /// cannot block.
@@ -92,60 +92,52 @@ pub async fn run(
     shared.set_subscribers(subscribers.clone());
     let (store, inbox, durable_state) = open_or_join(&config, &peers, &local.site().guard).await?;
     let view = ClusterView::new(config.name.clone());
-    let context = AgentContext {
-        config: config.clone(),
-        store: store.clone(),
-        local: local.clone(),
-        peers: peers.clone(),
-        shared: shared.clone(),
-        runtime: runtime.clone(),
-    };
-    let dispatcher = dispatcher(Arc::new(context), identity, secret_store, check_proxy);
-    spawn_sync_tasks(&dispatcher);
-    runtime.spawn(dispatcher.standby.clone().watch(store.clone(), events_tx.clone()));
-    stamp::watch(&config, &local, (&store, &shared), &events_tx, &runtime);
+    let context = Arc::new(AgentContext { config, store, local, peers, shared, runtime });
+    let AgentContext { config, store, local, peers, shared, runtime } = &*context;
+    let dispatcher = dispatcher(context.clone(), identity, secret_store, check_proxy);
+    spawn_sync_tasks(&dispatcher, &events_tx);
     let (known, asked) = ((store.clone(), shared.clone()), dispatcher.clone());
     tokio::spawn(listener::serve_peers(incoming, inbox, known, config.clone(), asked, events_tx.clone()));
-    spawn_membership_tasks(&dispatcher.context);
+    spawn_membership_tasks(&context);
     let [probe_local, read, probe_primary] = std::array::from_fn(|_| Arc::new(Notify::new()));
     let guard = local.site().guard.clone();
-    let handler = ShutdownHandler::new(&config.name, &guard, &store, &peers, &shared);
+    let handler = ShutdownHandler::new(&config.name, &guard, store, peers, shared);
     tokio::spawn(handler.listen(news, probe_local.clone()));
     tokio::spawn(probes::read_store(store.clone(), read.clone(), events_tx.clone()));
     tokio::spawn(primary_probe::run(view.clone(), shared.clone(), probe_primary.clone(), events_tx.clone()));
-    let disk = watch_server(&config, &local, (&view, &shared), (&events_tx, &probe_local), &runtime);
+    let disk = watch_server(config, local, (&view, shared), (&events_tx, &probe_local), runtime);
     if let Some(wal) = &wal {
         let (wal, view, shared) = (wal.clone(), view.clone(), shared.clone());
         runtime.spawn(retention::probe(wal, view, shared, events_tx.clone(), probe_local.clone()));
     }
     liveness.shutdown().await;
-    http::serve(&config, shared.clone(), store.clone(), dispatcher, peers.clone()).await?;
-    let context = ActionContext {
-        local,
+    http::serve(config, shared.clone(), store.clone(), dispatcher, peers.clone()).await?;
+    let actions = ActionContext {
+        local: local.clone(),
         wal,
-        peers,
+        peers: peers.clone(),
         shared: shared.clone(),
         routing: Arc::new(RoutePublisher::new(view.clone(), shared.clone(), subscribers)),
         durable_state,
-        hooks: HookRunner::begin(&config, &store),
+        hooks: HookRunner::begin(config, store),
         replica: archive::replica_methods(&config.replica),
         initdb,
         resolves_upstream: config.is_declared(),
         disk,
-        vips: VipLeaseSender::begin(&config, &guard),
+        vips: VipLeaseSender::begin(config, &guard),
         store: store.clone(),
         view,
         events: events_tx,
-        runtime,
+        runtime: runtime.clone(),
         cutover_turn: Arc::default(),
     };
-    let agent = Agent::new(Controller::new(facts(&config, &context.durable_state)), context);
+    let agent = Agent::new(Controller::new(facts(config, &actions.durable_state)), actions);
     let mut state = store.watch();
     // Make the main loop process the initial state: a new or compacted store might publish no other.
     state.mark_changed();
     agent.run(Channels { events, state, probe_primary, probe_local, read, lease_rx, guard: guard_tx }).await;
     let Some(why) = store.health().unfit else { return Ok(()) };
-    Err(leave_cluster(&config, &guard, &store, why).await)
+    Err(leave_cluster(config, &guard, store, why).await)
 }
 
 fn facts(config: &HostConfig, durable_state: &DurableState) -> LocalState {
@@ -209,11 +201,13 @@ fn dispatcher(
 }
 
 /// Starts the tasks that keep certificates, passwords, settings, slots and backups up to date.
-fn spawn_sync_tasks(dispatcher: &Dispatcher) {
+fn spawn_sync_tasks(dispatcher: &Dispatcher, events: &mpsc::UnboundedSender<ControllerEvent>) {
     let AgentContext { config, store, local, peers, shared, runtime } = &*dispatcher.context;
     runtime.spawn(dispatcher.certificates.clone().keep());
     runtime.spawn(dispatcher.secrets.clone().keep());
     runtime.spawn(coordinator::run(dispatcher.clone()));
+    runtime.spawn(dispatcher.standby.clone().watch(store.clone(), events.clone()));
+    stamp::watch(config, local, (store, shared), events, runtime);
     if config.kind == Kind::Data {
         let me = &config.name;
         runtime.spawn(settings::keep_applied(local.clone(), shared.clone(), store.clone(), me.clone()));

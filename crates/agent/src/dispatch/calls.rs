@@ -79,13 +79,14 @@ impl Dispatcher {
     }
 
     async fn route(&self, from: &NodeId, call: &PeerCall) -> CallResult {
+        let AgentContext { config, local, shared, runtime, .. } = &*self.context;
         let certificates = &self.certificates;
         let yes = |()| Value::from(true);
         match call {
             PeerCall::Here => Ok(yes(())),
-            PeerCall::Stopping => Ok(self.context.shared.stopping.load(Ordering::Relaxed).into()),
+            PeerCall::Stopping => Ok(shared.stopping.load(Ordering::Relaxed).into()),
             PeerCall::TroubledProxies(proxies) => {
-                self.context.shared.failing_proxies.set(from, proxies);
+                shared.failing_proxies.set(from, proxies);
                 Ok(yes(()))
             }
             PeerCall::Certificate => {
@@ -125,31 +126,19 @@ impl Dispatcher {
             }
             PeerCall::LogicalSlots => {
                 // This reads and writes files, so it must not run on the heartbeat thread.
-                let local = self.context.local.clone();
-                let slots =
-                    self.context.runtime.spawn(async move { local.slot_copies.logical_slots().await }).await;
+                let local = local.clone();
+                let slots = runtime.spawn(async move { local.slot_copies.logical_slots().await }).await;
                 let slots = slots.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
                 to_answer(slots)
             }
-            PeerCall::FailoverSlots => self
-                .context
-                .local
-                .failover_slots
-                .failover_slots()
-                .await
-                .map(Value::from)
-                .map_err(|e| e.to_string()),
+            PeerCall::FailoverSlots => {
+                local.failover_slots.failover_slots().await.map(Value::from).map_err(|e| e.to_string())
+            }
             PeerCall::SlotNames => {
-                self.context.local.slot_copies.slot_names().await.map(Value::from).map_err(|e| e.to_string())
+                local.slot_copies.slot_names().await.map(Value::from).map_err(|e| e.to_string())
             }
             PeerCall::Storage(question) => {
-                storage::answer(
-                    question.clone(),
-                    self.context.local.clone(),
-                    &self.context.config,
-                    &self.context.runtime,
-                )
-                .await
+                storage::answer(question.clone(), local.clone(), config, runtime).await
             }
             PeerCall::Backup(asked) => backups::calls::answer(self.backups.clone(), asked.clone()).await,
             PeerCall::Cutover(asked) => cutovers::calls::answer(self.cutovers.clone(), asked.clone()).await,
