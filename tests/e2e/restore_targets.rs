@@ -28,6 +28,7 @@ fn ambiguous_target_is_refused_and_the_chosen_one_can_be_inspected_before_client
             run("SELECT now() FROM pg_logical_emit_message(false, 'x', repeat('x', 17 << 20))");
         let after_commit = insert(&cluster, 1).await;
         run("SELECT pg_create_restore_point('deploy'); ALTER ROLE app PASSWORD 'later'");
+        run("SELECT pg_create_restore_point('deploy2')");
         let discarded_time = insert(&cluster, 2).await;
         let discarded_timeline = list(&cluster).timeline.to_string();
 
@@ -64,6 +65,12 @@ fn ambiguous_target_is_refused_and_the_chosen_one_can_be_inspected_before_client
         wait_for_work(&cluster, "B on", false).await;
 
         wait_until_continuous(&cluster).await;
+        host.assert_refuses(
+            host.restore(&repository, "deploy2", &[]),
+            &format!("--timeline {discarded_timeline} ("),
+        );
+        // The point at which the restore stopped is part of the new history.
+        host.assert_refuses(host.restore(&repository, "deploy", &[]), &format!("{newest} ("));
         let choice = format!("--timeline {discarded_timeline} for the state with ");
         host.assert_refuses(host.restore(&repository, &discarded_time, &[]), &choice);
         json(host.restore(&repository, &discarded_time, &["--dry-run", "--timeline", &discarded_timeline]));

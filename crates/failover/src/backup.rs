@@ -15,7 +15,7 @@ mod tests;
 mod timestamp;
 mod way_back;
 
-pub use ambiguity::{RestorePoints, check_histories};
+pub use ambiguity::{RestorePoints, SearchScope, check_histories};
 pub use catalog::{Backup, Catalog, Commit, SegmentRange};
 pub use coverage::{BackupStatus, Coverage, Gap, Window};
 pub use damage::Damage;

@@ -6,7 +6,7 @@ use api::backups::RestoreBody;
 use backup::Scope;
 use cluster::epoch::{Epoch, RestorePlan};
 use cluster::{ClusterState, Timeline};
-use failover::backup::{PlanError, Target, Timestamp, UNDO_HOURS, abandoned_by, last_restore};
+use failover::backup::{PlanError, SearchScope, Target, Timestamp, UNDO_HOURS, abandoned_by, last_restore};
 use postgres::cutover::Workspace;
 use postgres::roles::LINKS;
 use postgres::sql::{ANSWER_LIMIT, SqlConnection};
@@ -19,7 +19,7 @@ use crate::base::clock;
 
 /// A longer search for a restore point is left to the operation, because the request would time out.
 const SEARCH_LIMIT: Duration = Duration::from_secs(20);
-const SEARCH_DEFERRED: &str = "The restore first searches the WAL after that backup, and changes nothing unless it \
+const SEARCH_DEFERRED: &str = "The restore first searches the archived WAL, and changes nothing unless it \
     finds the restore point exactly once. A later --backup shortens the search.";
 
 #[derive(Serialize, Deserialize)]
@@ -84,11 +84,18 @@ pub(super) async fn propose(service: &BackupService, body: &RestoreBody) -> Back
     let newest = coverage.complete().next_back().unwrap_or(&found.backup);
     check_tablespaces(&service.local, &pgbackrest, &newest.label).await?;
     let mut notices = consequences(&state, &found.target, abandoned, marker.timeline);
+    let mut needs_search = false;
     if let Target::Name(name) = &target {
-        let search = pgbackrest.plan_restore_point(&catalog, &history, name, body.backup.as_deref(), &drop);
-        match timeout(SEARCH_LIMIT, search).await {
-            Ok(searched) => found.backup = searched?.backup,
-            Err(_) => notices.push(SEARCH_DEFERRED.into()),
+        if history == coverage.lineage {
+            catalog.ignore_pending(&history, marker.lsn);
+        }
+        let scope = SearchScope::of(body.backup.as_deref(), body.timeline);
+        let search = pgbackrest.plan_restore_point(&catalog, &history, name, scope, &drop);
+        if let Ok(searched) = timeout(SEARCH_LIMIT, search).await {
+            found.backup = searched?.backup;
+        } else {
+            needs_search = scope == SearchScope::Everything;
+            notices.push(SEARCH_DEFERRED.into());
         }
     }
     notices.extend(affected_objects(service).await?);
@@ -102,6 +109,7 @@ pub(super) async fn propose(service: &BackupService, body: &RestoreBody) -> Back
         backup: found.backup.label,
         keeps_superuser_password: service.local.roles.superuser().await?.ours,
         pause: body.pause,
+        needs_search,
     };
     Ok(RestoreProposal { plan, bytes: found.backup.database_bytes, notices })
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use backup::{InPlace, Reached, Report, Scope};
 use cluster::epoch::{Cutover, RestorePlan};
 use cluster::report::Progress;
-use failover::backup::{Target, Timestamp};
+use failover::backup::{SearchScope, Target, Timestamp};
 use os::durable;
 use postgres::blocking::off_loop;
 use postgres::cutover::Workspace;
@@ -73,9 +73,10 @@ async fn build(
     let mut catalog = pgbackrest.catalog(Scope::Settled).await?;
     catalog.adopt_history(&plan.history, &service.store.state().epochs);
     let label = Some(plan.backup.as_str());
+    let scope = if plan.needs_search { SearchScope::Everything } else { SearchScope::After(&plan.backup) };
     let found = match plan.target.parse()? {
         Target::Name(name) => {
-            pgbackrest.plan_restore_point(&catalog, &plan.history, &name, label, report).await?
+            pgbackrest.plan_restore_point(&catalog, &plan.history, &name, scope, report).await?
         }
         Target::Latest => catalog.plan(&plan.history, &Target::Latest, label)?,
         // The target was checked when the operation started, so only the timeline and the window are needed.
@@ -84,7 +85,7 @@ async fn build(
             failover::backup::RestorePlan { target, ..known }
         }
     };
-    let (mut tablespaces, own) = (pgbackrest.tablespaces(&plan.backup).await?, workspace.clone());
+    let (mut tablespaces, own) = (pgbackrest.tablespaces(&found.backup.label).await?, workspace.clone());
     let creating = off_loop(move || {
         own.create()?;
         for space in &mut tablespaces {

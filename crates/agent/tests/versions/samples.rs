@@ -532,6 +532,7 @@ fn cutovers() -> Vec<(&'static str, Value)> {
         backup: "F".into(),
         keeps_superuser_password: true,
         pause: true,
+        needs_search: true,
     }));
     let updates = [
         CutoverUpdate::Restored(restored_copy()),

@@ -7,7 +7,9 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use cluster::{Lineage, Lsn};
-use failover::backup::{Catalog, PlanError, RestorePlan, RestorePoints, Target, Timestamp, check_histories};
+use failover::backup::{
+    Catalog, PlanError, RestorePlan, RestorePoints, SearchScope, Target, Timestamp, check_histories,
+};
 use futures_util::future::join_all;
 use postgres::Programs;
 use postgres::blocking::off_loop;
@@ -25,6 +27,14 @@ enum Wanted {
     FirstCommit,
 }
 
+#[derive(Default)]
+struct Matches {
+    /// The time and the end of each record. A restore to that end keeps the record, so a name can be used again.
+    records: Vec<(Timestamp, Lsn)>,
+    /// A segment beyond which the search could not read.
+    unreadable: Option<String>,
+}
+
 /// A search that continues from one segment to the next.
 struct Search {
     wanted: Wanted,
@@ -33,37 +43,49 @@ struct Search {
     next: Lsn,
     /// The segments with the beginning of the next record, each with its end.
     held: Vec<(Download, Lsn)>,
-    result: RestorePoints,
+    result: Matches,
 }
 
 impl Pgbackrest {
     /// Plans a restore to the position of the only restore point called `name`. PostgreSQL would stop at the first
-    /// of several. With a `label`, only the WAL after that backup is searched.
+    /// of several.
     pub async fn plan_restore_point(
         &self,
         catalog: &Catalog,
         lineage: &Lineage,
         name: &str,
-        label: Option<&str>,
+        scope: SearchScope<'_>,
         report: Report<'_>,
     ) -> Result<RestorePlan> {
+        let label = if let SearchScope::After(label) = scope { Some(label) } else { None };
         let RestorePlan { backup, window, .. } = catalog.plan(lineage, &Target::Name(name.into()), label)?;
-        let mut ranges = Vec::new();
+        let ranges_after = |history: &Lineage, start: Lsn| -> Vec<Range<Lsn>> {
+            let windows = catalog.coverage(history).windows;
+            windows.iter().map(|window| window.from_lsn.max(start)..window.to_lsn).collect()
+        };
+        let mut own = ranges_after(lineage, Lsn::ZERO);
         if label.is_some() {
-            ranges.push(backup.stop_lsn..window.to_lsn);
-        } else {
-            ranges.extend(
-                catalog.coverage(lineage).windows.iter().map(|window| window.from_lsn..window.to_lsn),
-            );
+            own.clear();
+            own.push(backup.stop_lsn..window.to_lsn);
         }
+        let wanted = || Wanted::RestorePoints(name.into());
         let mut points = RestorePoints::default();
-        for range in ranges {
-            let part =
-                self.search(catalog, lineage, range, Wanted::RestorePoints(name.into()), report).await?;
-            points.found.extend(part.found);
+        for range in own {
+            let part = self.search(catalog, lineage, range, wanted(), report).await?;
+            points.found.extend(part.records.into_iter().map(|record| (record, None)));
             points.unreadable = part.unreadable.or(points.unreadable);
         }
-        Ok(catalog.plan(lineage, &Target::Lsn(points.only(name, &backup.label)?), label)?)
+        let others =
+            if scope == SearchScope::Everything { catalog.other_histories(lineage) } else { Vec::new() };
+        for (other, fork) in others {
+            for range in ranges_after(&other, fork) {
+                for record in self.search(catalog, &other, range, wanted(), report).await?.records {
+                    points.found.entry(record).or_insert(Some(other.timeline));
+                }
+            }
+        }
+        let lsn = points.only(name, &backup.label, &catalog.coverage(lineage).gaps)?;
+        Ok(catalog.plan(lineage, &Target::Lsn(lsn), label)?)
     }
 
     /// Refuses a `time` at which another history than `lineage` was receiving commits.
@@ -86,7 +108,7 @@ impl Pgbackrest {
             };
             let own = fork.max(window.from_lsn)..window.to_lsn;
             let first = self.search(catalog, &other, own, Wanted::FirstCommit, &drop).await?;
-            if fork < window.from_lsn || first.found.first().is_some_and(|(_, at)| *at <= time) {
+            if fork < window.from_lsn || first.records.first().is_some_and(|(at, _)| *at <= time) {
                 fitting.push(other);
             }
         }
@@ -100,7 +122,7 @@ impl Pgbackrest {
         range: Range<Lsn>,
         wanted: Wanted,
         report: Report<'_>,
-    ) -> Result<RestorePoints> {
+    ) -> Result<Matches> {
         let info = self.info(&[]).await?;
         let database = catalog.backups.last().and_then(|backup| info.database_of(&backup.label));
         let archive = database.ok_or(PlanError::NoBackup)?.archive(&self.stanza);
@@ -109,7 +131,7 @@ impl Pgbackrest {
             lineage: lineage.clone(),
             next: range.start,
             held: Vec::new(),
-            result: RestorePoints::default(),
+            result: Matches::default(),
         };
         for batch in catalog.segment_files(lineage, &range).chunks(batch_size(catalog)) {
             let percent = search.next.bytes_past(range.start) * 100 / range.end.bytes_past(range.start);
@@ -144,7 +166,7 @@ impl Pgbackrest {
 
 impl Search {
     fn has_ended(&self) -> bool {
-        let is_satisfied = matches!(self.wanted, Wanted::FirstCommit) && !self.result.found.is_empty();
+        let is_satisfied = matches!(self.wanted, Wanted::FirstCommit) && !self.result.records.is_empty();
         is_satisfied || self.result.unreadable.is_some()
     }
 
@@ -170,7 +192,7 @@ impl Search {
                 (Wanted::RestorePoints(_), _) => None,
             };
             if let Some(time) = time {
-                self.result.found.push((record.start, Timestamp(time)));
+                self.result.records.push((Timestamp(time), record.end));
             }
             self.next = record.end;
         };

@@ -16,6 +16,9 @@ pub struct RestorePlan {
     pub history: Lineage,
     /// The label of the backup from which recovery starts.
     pub backup: String,
+    /// Whether the search for a restore point has yet to cover the whole archive, and may choose a later backup.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub needs_search: bool,
     /// Whether the superuser has the password that Tanist generated, which it then keeps.
     pub keeps_superuser_password: bool,
     /// Whether the operation waits for a confirmation once the source has reached the target.

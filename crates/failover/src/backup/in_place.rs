@@ -87,7 +87,8 @@ impl Catalog {
             ancestors: history.ancestors[..depth].to_vec(),
             timeline: branch.timeline,
         });
-        self.histories = ancestors.chain([history.clone()]).collect();
+        self.histories.retain(|other| !history.contains(other.timeline));
+        self.histories.extend(ancestors.chain([history.clone()]));
         let abandoned = epochs.iter().find(|epoch| epoch.previous.lineage.timeline == history.timeline);
         let end: Option<Lsn> = abandoned.map(|epoch| epoch.previous.end);
         self.archived = end.map(|end| self.start_of(self.segment_of(end)));

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use backup::{Pgbackrest, Report, Scope, Tablespace};
 use cluster::Timeline;
 use cluster::backup::{BackupSettings, Repository};
-use failover::backup::{PlanError, RestorePlan, Target, Timestamp};
+use failover::backup::{PlanError, RestorePlan, SearchScope, Target, Timestamp};
 use host_config::RestoreSection;
 use os::RunAs;
 use postgres::{NodeDir, Programs};
@@ -129,7 +129,9 @@ async fn locate(
     let lineage = catalog.lineage(section.timeline.map(Timeline));
     let label = section.backup.as_deref();
     if let Target::Name(name) = target {
-        return Ok(tool.plan_restore_point(&catalog, &lineage, name, label, report).await?);
+        return Ok(tool
+            .plan_restore_point(&catalog, &lineage, name, SearchScope::of(label, section.timeline), report)
+            .await?);
     }
     if let Target::Time(time) = target {
         if section.timeline.is_none() {
