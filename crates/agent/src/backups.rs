@@ -17,6 +17,7 @@ mod restore_test;
 mod retention;
 pub(crate) mod server;
 pub(crate) mod service;
+pub(crate) mod undo;
 pub(crate) mod way_back;
 
 use std::sync::Arc;

@@ -125,6 +125,8 @@ pub enum CutoverCall {
     RemoveOld {
         up_to: u64,
     },
+    /// Returns how far the source of the restore with this ID has verified its undo.
+    UndoCheck(u64),
     Upgrade(UpgradeCall),
 }
 

@@ -120,6 +120,14 @@ pub struct RestoreBody {
     pub pause: bool,
 }
 
+/// Request body of `POST /v1/restore/resume`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ResumeRestoreBody {
+    /// ID of the paused operation.
+    pub operation: u64,
+}
+
 /// The plan of a restore in place.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RestoreSummary {

@@ -20,7 +20,9 @@ use std::marker::PhantomData;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
-use crate::backups::{BackupBody, BackupHold, BackupList, BackupRun, RestoreBody, RestoreSummary};
+use crate::backups::{
+    BackupBody, BackupHold, BackupList, BackupRun, RestoreBody, RestoreSummary, ResumeRestoreBody,
+};
 use crate::certificates::{self, ProxyCertificate, RotateCertificatesBody, RotateSecretsBody};
 use crate::diagnostics::Diagnostics;
 use crate::history::HistoryEntry;
@@ -247,7 +249,7 @@ endpoints! {
     /// Starts a restore in place or its undo, which discards commits. Follow it as the operation `restore-in-place`.
     restore_in_place: POST "/v1/restore" (RestoreBody) -> RestoreSummary { is_slow: true };
     /// Lets a paused restore in place replace the database.
-    resume_restore: POST "/v1/restore/resume" -> CommandOutcome;
+    resume_restore: POST "/v1/restore/resume" (ResumeRestoreBody) -> CommandOutcome;
 
     /// Starts the checks and the rehearsal of a major upgrade. They change nothing.
     check_upgrade: POST "/v1/upgrade/checks" (UpgradeBody) -> UpgradeCheck;

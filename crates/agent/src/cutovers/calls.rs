@@ -31,6 +31,7 @@ pub(crate) async fn answer(service: Arc<CutoverService>, call: CutoverCall) -> C
             CutoverCall::RemoveOld { up_to } => {
                 to_answer(service.discard(move |old| old.id() <= up_to && old.is_installed()).await?)
             }
+            CutoverCall::UndoCheck(id) => to_answer(service.undo_check(id)),
             CutoverCall::Upgrade(call) => service.upgrades.answer(call).await,
         };
         if tidies {

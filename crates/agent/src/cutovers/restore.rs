@@ -14,8 +14,9 @@ use tokio::time::timeout;
 use super::service::CutoverService;
 use crate::backups::restore_stage::{self, Recovered};
 use crate::backups::service::{BackupError, BackupResult};
-use crate::backups::way_back::UndoCheck;
+use crate::backups::undo::UndoCheck;
 use crate::base::context::AgentContext;
+use crate::rpc::{CutoverCall, PeerCall, SLOW_CALL_LIMIT, call_other_member};
 use crate::wal_transfer::staged;
 
 /// A paused restore keeps backups from expiring and blocks other operations, so a forgotten one is rolled back.
@@ -44,7 +45,14 @@ pub(super) async fn prepare(
     let waiting = states.wait_for(|state| state.cutover.as_deref().is_some_and(is_restored));
     let state = waiting.await.map(|state| state.clone()).map_err(|why| why.to_string())?;
     let copied = staged::copy(&host.peers, &service.context.local, &state, report).await;
-    copied.map(|()| None).map_err(|why| why.to_string())
+    copied.map_err(|why| why.to_string())?;
+    // The source has verified only the WAL from before the copy.
+    service.show("verifying the WAL that an undo needs".into());
+    let call = PeerCall::Cutover(CutoverCall::UndoCheck(cutover.id));
+    let mut undo: UndoCheck =
+        call_other_member(host, &cutover.plan.source.node, &call, SLOW_CALL_LIMIT).await.unwrap_or_default();
+    undo.verify_current(&service.backups).await.map_err(|why| why.to_string())?;
+    Ok(None)
 }
 
 async fn restore(
@@ -68,7 +76,7 @@ async fn restore(
     };
     tokio::try_join!(staging, undo.verify_current(&service.backups))?;
     // Hours may have passed. An archiver that has failed since must be found before the primary stops.
-    undo.archive_and_verify(&service.backups).await?;
+    undo.verify_current(&service.backups).await?;
     *service.undo.lock() = (cutover.id, undo);
     Ok(off_loop(move || workspace.mark_complete()).await?)
 }
@@ -113,9 +121,7 @@ pub(super) async fn finish(service: &CutoverService, epoch: &Epoch) -> Result<()
         problems.push(why.to_string());
     }
     service.show("verifying the last WAL that an undo needs".into());
-    let (id, known) = *service.undo.lock();
-    let mut undo = if id == epoch.id { known } else { UndoCheck::default() };
-    match undo.verify(&service.backups, &epoch.previous.lineage).await {
+    match service.undo_check(epoch.id).verify(&service.backups, &epoch.previous.lineage).await {
         Ok(()) => {}
         Err(BackupError::NoUndo(why)) => {
             problems.push(format!("The restore cannot be undone, because {why}."))

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::upgrade::UpgradeService;
 use crate::backups::service::BackupService;
-use crate::backups::way_back::UndoCheck;
+use crate::backups::undo::UndoCheck;
 use crate::base::clock;
 use crate::base::context::AgentContext;
 
@@ -43,6 +43,11 @@ impl CutoverService {
             undo: Mutex::default(),
             tidied: Notify::new(),
         }
+    }
+
+    pub(super) fn undo_check(&self, id: u64) -> UndoCheck {
+        let (known, check) = *self.undo.lock();
+        if known == id { check } else { UndoCheck::default() }
     }
 
     pub(super) fn show(&self, doing: String) {

@@ -42,6 +42,14 @@ impl Drop for Download {
     }
 }
 
+#[derive(PartialEq, Eq)]
+enum Verdict {
+    Intact,
+    Damaged,
+    /// This host cannot unpack the segment.
+    Unreadable,
+}
+
 impl Pgbackrest {
     /// Returns the name of the last segment of `plan` if it fails its checksum. Recovery to the end of the
     /// archive would mistake that damage for the end of the WAL. Recovery itself detects other damage,
@@ -57,8 +65,8 @@ impl Pgbackrest {
             return Ok(None);
         };
         let name = catalog.segment_name(timeline, number);
-        let is_intact = self.is_intact(&database.archive(&self.stanza), &name).await?;
-        Ok(if is_intact == Some(false) { Some(name) } else { None })
+        let verdict = self.examine(&database.archive(&self.stanza), &name).await?;
+        Ok(if verdict == Verdict::Damaged { Some(name) } else { None })
     }
 
     /// Returns the first segment of `range` that cannot be unpacked or fails its checksum.
@@ -70,8 +78,9 @@ impl Pgbackrest {
     ) -> Result<Option<String>> {
         let archive = self.archive().await?;
         for batch in catalog.segment_files(lineage, &range).chunks(batch_size(catalog)) {
-            let checks: Vec<_> = batch.iter().map(|(name, _)| self.is_intact(&archive, name)).collect();
-            if let Some(index) = try_join_all(checks).await?.iter().position(|verdict| *verdict != Some(true))
+            let checks: Vec<_> = batch.iter().map(|(name, _)| self.examine(&archive, name)).collect();
+            if let Some(index) =
+                try_join_all(checks).await?.iter().position(|verdict| *verdict != Verdict::Intact)
             {
                 return Ok(Some(batch[index].0.clone()));
             }
@@ -79,16 +88,16 @@ impl Pgbackrest {
         Ok(None)
     }
 
-    /// Returns `None` if this host cannot unpack the segment.
-    async fn is_intact(&self, archive: &str, name: &str) -> Result<Option<bool>> {
+    async fn examine(&self, archive: &str, name: &str) -> Result<Verdict> {
         let segment = match self.download(archive, name).await {
             Ok(Some(segment)) => segment,
-            Ok(None) => return Ok(None),
-            Err(Error::Repository(why)) if reports_damage(&why) => return Ok(Some(false)),
+            Ok(None) => return Ok(Verdict::Unreadable),
+            Err(Error::Repository(why)) if reports_damage(&why) => return Ok(Verdict::Damaged),
             Err(why) => return Err(why),
         };
         let sum = self.script(r#"sha1sum <"$path""#, &[("path", &segment.path.to_string_lossy())]).await?;
-        Ok(Some(sum.get(..40).is_some_and(|sum| segment.file.contains(sum))))
+        let matches = sum.get(..40).is_some_and(|sum| segment.file.contains(sum));
+        Ok(if matches { Verdict::Intact } else { Verdict::Damaged })
     }
 
     /// Returns `None` if the segment was downloaded, but this host cannot unpack it.

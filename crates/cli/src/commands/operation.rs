@@ -86,7 +86,7 @@ fn parse_kind(name: &str) -> Result<OperationKind, String> {
 }
 
 /// Fetches the operations with a new client each time, because a password rotation replaces the API token.
-async fn list(globals: &Globals) -> Result<OperationList> {
+pub(super) async fn list(globals: &Globals) -> Result<OperationList> {
     Ok(globals.client()?.best(endpoints::list_operations(), |list| list.revision).await?)
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::backups::{RestoreBody, RestoreSummary};
+use api::backups::{RestoreBody, RestoreSummary, ResumeRestoreBody};
 use cluster::command::Change;
 use cluster::epoch::{CutoverChange, CutoverUpdate, Purpose, RestorePlan};
 use cluster::operation::OperationKind;
@@ -56,16 +56,18 @@ pub(crate) async fn restore_in_place(
     Ok(summary)
 }
 
-pub(crate) async fn resume_restore(api: ApiState, _: Request) -> CommandResult {
+pub(crate) async fn resume_restore(api: ApiState, request: Request<ResumeRestoreBody>) -> CommandResult {
     require_membership(&api)?;
     let state = api.store.read().await.map_err(submit_refusal)?;
-    let Some(operation) = state.running_operation(OperationKind::RestoreInPlace) else {
-        return Err(conflict("TAN1155", "no restore in place is paused", "See 'tanist operation list'"));
-    };
-    if !operation.needs_confirmation {
-        return Ok(unchanged(&state, "the restore is not paused".to_string()));
+    let id = request.required_body(r#"Send {"operation": ID}"#)?.operation;
+    match state.running_operation(OperationKind::RestoreInPlace) {
+        Some(running) if running.id == id && !running.needs_confirmation => {
+            return Ok(unchanged(&state, "the restore is not paused".to_string()));
+        }
+        Some(running) if running.id == id && running.paused_copy().is_some() => {}
+        _ => return Err(conflict("TAN1155", "that restore is not paused", "See 'tanist operation list'")),
     }
-    let change = CutoverChange::Update { id: operation.id, update: CutoverUpdate::Confirmed };
+    let change = CutoverChange::Update { id, update: CutoverUpdate::Confirmed };
     let state = submit(&api, Change::Cutover(change)).await?;
     Ok(done(&state, "the restore continues", false))
 }

@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
-use anyhow::Result;
-use api::backups::{RestoreBody, RestoreSummary};
+use anyhow::{Result, bail};
+use api::backups::{RestoreBody, RestoreSummary, ResumeRestoreBody};
 use api::endpoints;
 use api::operations::OperationStatus;
 use backup::Recovery;
@@ -39,8 +39,15 @@ pub async fn run(body: RestoreBody, globals: &Globals) -> Result<ExitCode> {
 }
 
 pub async fn resume(globals: &Globals) -> Result<ExitCode> {
-    globals.confirm("This replaces the database with the restored copy, and discards all later commits")?;
-    globals.client()?.call(endpoints::resume_restore()).await?;
+    let running = operation::list(globals).await?.operations.into_iter().find(|it| it.kind == KIND);
+    let Some(OperationStatus { id: Some(id), restored: Some(copy), outcome: None, .. }) = running else {
+        bail!("TAN1155: no restore in place is paused. See 'tanist operation list'");
+    };
+    globals.confirm(&format!(
+        "This replaces the database with the restored copy, and discards all later commits. {}",
+        last_commit(copy.last_commit.as_deref(), &copy.backup_ended)
+    ))?;
+    globals.client()?.call(endpoints::resume_restore(&ResumeRestoreBody { operation: id })).await?;
     let ended = operation::follow(KIND, None, globals).await?;
     report(ended, "the target", json!({ "changed": true, "state": "restored" }), globals)
 }
