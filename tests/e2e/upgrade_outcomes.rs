@@ -76,6 +76,7 @@ fn upgrade_runs_sql_before_clients_collects_all_statistics_and_keeps_a_way_back(
         assert_eq!(run(DECODED), run("SELECT nullif(count(*), 0) FROM versions WHERE version LIKE '15%'"));
         assert_eq!(run(ANALYZED), "part remote rest whole");
         wait_for_work(&cluster, "public.part in database postgres", true).await;
+        wait_for_work(&cluster, "line 3", true).await;
         run("DROP INDEX failing; ANALYZE");
 
         // The expiry of the new version's first backup shows that retention has run.

@@ -1,9 +1,9 @@
 //! The actions of a major upgrade or a restore in place, and what an epoch changes about other actions.
 
 use cluster::election_state::RebuildMethod;
-use cluster::epoch::{CutoverPlan, CutoverTask, Purpose, ShutdownPoint};
+use cluster::epoch::{CutoverPlan, CutoverTask, Epoch, Purpose, ShutdownPoint};
 use cluster::operation::CutoverStep;
-use cluster::{ClusterState, MemberId};
+use cluster::{Action, ClusterState, MemberId};
 use failover::ActionOutcome;
 use postgres::Result;
 use postgres::upgrade_check::script;
@@ -75,13 +75,25 @@ impl ActionContext {
         });
     }
 
-    /// Runs the operator's SQL on a promoted server, if no term of the new version has opened yet.
-    pub(super) async fn run_upgrade_sql(&self) {
-        let state = self.view.state();
-        let purpose = state.epoch().map(|epoch| &epoch.plan.purpose);
-        if state.is_starting_epoch() && matches!(purpose, Some(Purpose::Upgrade(plan)) if plan.runs_sql) {
-            script::run_once(&self.local.pg).await;
+    /// Runs the operator's SQL if the `next` action could open the first term of the new version.
+    pub(super) async fn run_upgrade_sql(&self, next: &Action) {
+        if !matches!(next, Action::Barrier { .. } | Action::ChangeRule { .. }) {
+            return;
         }
+        let state = self.view.state();
+        let Some(Epoch { id, plan, .. }) = state.epoch() else { return };
+        if !state.is_starting_epoch() || !matches!(&plan.purpose, Purpose::Upgrade(plan) if plan.runs_sql) {
+            return;
+        }
+        // The task outlasts an action that is preempted, and the next action waits for it.
+        let turn = self.cutover_turn.clone().lock_owned().await;
+        let local = self.local.clone();
+        let id = *id;
+        let running = self.runtime.spawn(async move {
+            script::run_once(&local.pg, id).await;
+            drop(turn);
+        });
+        let _ = running.await;
     }
 
     /// Switches to the programs of the primary's version, and removes staged files that are in the way.

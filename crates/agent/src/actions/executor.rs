@@ -104,6 +104,7 @@ impl ActionContext {
         if let Some(wal) = &self.wal {
             return self.perform_on_wal(wal, action).await;
         }
+        self.run_upgrade_sql(action).await;
         match action {
             Action::Initdb => self.local.rebuilder.initdb(&self.initdb).await?,
             Action::StartDisconnected => {
@@ -183,7 +184,6 @@ impl ActionContext {
     /// Waits until the standbys acknowledge the term's first commit. If that is slow, repairs Tanist's roles:
     /// after a manual password change, no standby could log in and no term would ever open.
     async fn barrier(&self, rule: &SyncRule) -> Result<Lsn> {
-        self.run_upgrade_sql().await;
         let mut proving = pin!(self.local.sync.opening_barrier(rule, BARRIER_LIMIT));
         if let Ok(proven) = timeout(ROLE_REPAIR_DELAY, &mut proving).await {
             return proven;

@@ -9,7 +9,7 @@ use cluster::state::Phase;
 use postgres::blocking::off_loop;
 use postgres::cutover::Workspace;
 use postgres::sql::{ANSWER_LIMIT, SqlConnection};
-use postgres::upgrade_check::statistics;
+use postgres::upgrade_check::{script, statistics};
 use tokio::time::sleep;
 
 use super::service::CutoverService;
@@ -41,12 +41,10 @@ pub(crate) async fn run(service: Arc<CutoverService>) {
         local.prober.update_leftovers(|all| all.replaced_bytes = bytes);
         match state.epoch() {
             Some(epoch)
-                if state.is_led_by(&config.name)
-                    && is_due(&state, epoch)
-                    && finished_epoch != Some(epoch.id) =>
+                if state.is_led_by(&config.name) && is_recent(epoch) && finished_epoch != Some(epoch.id) =>
             {
                 if let Ok(tasks) = tasks(&service, &state, epoch).await {
-                    if tasks.is_empty() {
+                    if tasks.is_empty() && state.cutover_operation().is_none() {
                         finished_epoch = Some(epoch.id);
                     }
                     local.prober.update_leftovers(|all| all.tasks = tasks);
@@ -62,8 +60,8 @@ pub(crate) async fn run(service: Arc<CutoverService>) {
     }
 }
 
-fn is_due(state: &ClusterState, epoch: &Epoch) -> bool {
-    state.cutover_operation().is_none() && clock::unix_ms().saturating_sub(epoch.at_ms) < ATTRIBUTION_MS
+fn is_recent(epoch: &Epoch) -> bool {
+    clock::unix_ms().saturating_sub(epoch.at_ms) < ATTRIBUTION_MS
 }
 
 async fn replaced_bytes(context: &AgentContext) -> u64 {
@@ -82,16 +80,26 @@ async fn tasks(
 ) -> postgres::Result<Vec<String>> {
     let local = &service.context.local;
     let mut tasks = Vec::new();
+    if let Some(Err(why)) = script::result(&local.pg, epoch.id) {
+        tasks.push(format!(
+            "The SQL of the upgrade failed: {why:.200}. Complete it before you remove the old files."
+        ));
+    }
+    if state.cutover_operation().is_some() {
+        return Ok(tasks);
+    }
     if !epoch.plan.purpose.is_upgrade() {
         let sql = SqlConnection::connect(&local.site().dir, local.pg.config().port).await?;
         let query = "SELECT subname FROM pg_subscription WHERE NOT subenabled";
         if let Some(names) = list(&sql.column_within("list its subscriptions", query, ANSWER_LIMIT).await?) {
-            tasks.push(format!("The restore has disabled the subscriptions {names}. Create them again."));
+            tasks.push(format!(
+                "The subscriptions {names} are disabled. After a restore, they must be created again."
+            ));
         }
         return Ok(tasks);
     }
     let has_failed = state.operations.get(&epoch.plan.purpose.kind()).is_some_and(|it| it.error.is_some());
-    if has_failed && let Some(names) = list(&statistics::missing(&local.pg).await?) {
+    if has_failed && let Some(names) = list(&statistics::missing(&local.pg, epoch.id).await?) {
         tasks.push(format!("Statistics are missing for {names}. Run ANALYZE."));
     }
     if let Some(updates) = list(&service.upgrades.extension_updates().await?) {

@@ -104,18 +104,21 @@ impl UpgradeService {
         plan: &UpgradePlan,
         progress: &(dyn Fn(String) + Sync),
     ) -> Result<(), String> {
-        progress("collecting statistics".into());
-        let site = self.context.local.site();
-        let workspace = Workspace::new(&site.dir, site.run_as, id);
-        let analyzed = statistics::collect(&self.context.local.pg, &workspace).await.map_err(text);
+        let mut problems = Vec::new();
+        match script::result(&self.context.local.pg, id) {
+            Some(Err(why)) => problems.push(format!("the SQL failed, and clients were released: {why}")),
+            None if plan.runs_sql => {
+                problems.push("the SQL ran on another primary, whose logical slots may be lost".into())
+            }
+            Some(Ok(())) | None => {}
+        }
+        let warning = problems.first().map(|why| format!("; {why}")).unwrap_or_default();
+        progress(format!("collecting statistics{warning}"));
+        let analyzed = statistics::collect(&self.context.local.pg, id).await.map_err(text);
         if self.context.store.state().settings.backup.is_enabled() {
             progress("waiting for a full backup".into());
         }
         let backed_up = backups::epoch::wait_for_backup(&self.backups).await;
-        let mut problems = Vec::new();
-        if plan.runs_sql {
-            problems.extend(script::failure(&self.context.local.pg));
-        }
         problems.extend([backed_up, analyzed].into_iter().filter_map(Result::err));
         if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
     }

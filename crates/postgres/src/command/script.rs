@@ -16,13 +16,15 @@ pub async fn run(mut psql: Command, file: &Path) -> Result<(), String> {
     if ended.status.success() { Ok(()) } else { Err(failure(&String::from_utf8_lossy(&ended.stderr))) }
 }
 
-/// The error in the output of `psql`, without the quoted token of a syntax error, which may be a password.
+/// The error in the output of `psql`, without a quoted token, value or connection string, which may be a password.
 fn failure(stderr: &str) -> String {
     let is_error = |line: &&str| ["ERROR:  ", "FATAL:  ", "error: "].iter().any(|level| line.contains(level));
     let line = stderr.lines().find(is_error).or_else(|| stderr.lines().next_back()).unwrap_or("psql failed");
     if line.starts_with("ERROR:  DISCARD ALL") {
         return "a transaction is left open; add COMMIT".into();
     }
-    let line = line.split_once(" at or near ").map_or(line, |(start, _)| start);
+    let quotes =
+        [" at or near ", ": \"", " string syntax: "].map(|words| line.find(words).unwrap_or(line.len()));
+    let line = &line[..quotes.into_iter().min().unwrap_or(0)];
     line.replacen("psql:<stdin>:", "line ", 1).replacen("ERROR:  ", "", 1)
 }

@@ -9,45 +9,55 @@ use tokio::time::timeout;
 use crate::command::script;
 use crate::error::Result;
 use crate::instance::Instance;
+use crate::rebuild::cutover::Workspace;
 use crate::sql::DATABASE;
 
 /// Clients wait meanwhile, within the 15 s that are otherwise reserved for a rollback.
 const LIMIT: Duration = Duration::from_secs(10);
-const TEXT: &str = "upgrade.sql";
-/// Holds the error, or is empty after a success.
-const RESULT: &str = "upgrade.result";
+const APPLICATION: &str = "tanist-upgrade-sql";
+/// In the workspace. It holds the error, or is empty after a success.
+const RESULT: &str = "sql-result";
 
 pub fn store(pg: &Instance, text: &str) -> Result<()> {
-    remove(pg)?;
-    Ok(durable::replace(&path(pg, TEXT), text.as_bytes(), pg.site.run_as)?)
+    Ok(durable::replace(&file(pg), text.as_bytes(), pg.site.run_as)?)
 }
 
 pub fn remove(pg: &Instance) -> Result<()> {
-    Ok([TEXT, RESULT].into_iter().try_for_each(|name| durable::remove(&path(pg, name)).map(drop))?)
+    Ok(durable::remove(&file(pg)).map(drop)?)
 }
 
-/// Runs the SQL unless it has ended on this member before. A failure must not keep the cluster from serving, so it
-/// is only recorded.
-pub async fn run_once(pg: &Instance) {
-    if path(pg, RESULT).exists() {
+/// Runs the SQL of the upgrade `id`, unless it has begun on this member before. A failure must not keep the cluster
+/// from serving, so it is only recorded.
+pub async fn run_once(pg: &Instance, id: u64) {
+    let path = result_file(pg, id);
+    if path.exists() {
         return;
     }
+    let record = |error: &str| {
+        if let Err(why) = durable::replace(&path, error.as_bytes(), pg.site.run_as) {
+            tracing::warn!(%why, "could not record the result of the SQL of the upgrade");
+        }
+    };
+    record("it was interrupted");
     let ran =
         timeout(LIMIT, run(pg)).await.unwrap_or_else(|_| Err(format!("it did not end within {LIMIT:?}")));
-    let error = ran.err().unwrap_or_default();
-    if let Err(why) = durable::replace(&path(pg, RESULT), error.as_bytes(), pg.site.run_as) {
-        tracing::warn!(%why, "could not record the result of the SQL of the upgrade");
+    let Err(why) = ran else { return record("") };
+    tracing::error!(why, "the SQL of the upgrade failed");
+    record(&why);
+    // A backend outlives its client, and could still create a slot after other clients have written.
+    if let Ok(sql) = pg.shared_sql().await {
+        let end = format!(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = '{APPLICATION}'"
+        );
+        let _ = sql.rows("end a session", &end).await;
     }
 }
 
-/// Why the SQL is not known to have succeeded on this member.
+/// How the SQL of the upgrade `id` ended; `None` if it did not run on this member.
 #[must_use]
-pub fn failure(pg: &Instance) -> Option<String> {
-    match std::fs::read_to_string(path(pg, RESULT)) {
-        Ok(error) if error.is_empty() => None,
-        Ok(error) => Some(format!("the SQL failed, and clients were released: {error}")),
-        Err(_) => Some("the SQL ran on another primary, whose result and logical slots may be lost".into()),
-    }
+pub fn result(pg: &Instance, id: u64) -> Option<std::result::Result<(), String>> {
+    let error = std::fs::read_to_string(result_file(pg, id)).ok()?;
+    Some(if error.is_empty() { Ok(()) } else { Err(error) })
 }
 
 async fn run(pg: &Instance) -> std::result::Result<(), String> {
@@ -62,9 +72,14 @@ async fn run(pg: &Instance) -> std::result::Result<(), String> {
     let mut psql = pg.program("psql", &[]);
     psql.env("PGHOST", pg.site.dir.sockets()).env("PGPORT", pg.port().to_string());
     psql.env("PGUSER", user).env("PGDATABASE", DATABASE).env("PGOPTIONS", options);
-    script::run(psql, &path(pg, TEXT)).await
+    psql.env("PGAPPNAME", APPLICATION);
+    script::run(psql, &file(pg)).await
 }
 
-fn path(pg: &Instance, name: &str) -> PathBuf {
-    pg.site.dir.dir().join(name)
+fn file(pg: &Instance) -> PathBuf {
+    pg.site.dir.dir().join("upgrade.sql")
+}
+
+fn result_file(pg: &Instance, id: u64) -> PathBuf {
+    Workspace::new(&pg.site.dir, pg.site.run_as, id).scratch().join(RESULT)
 }

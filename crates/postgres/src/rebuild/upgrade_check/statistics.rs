@@ -54,9 +54,8 @@ pub async fn remember(pg: &Instance, workspace: &Workspace) -> Result<()> {
 }
 
 /// Analyzes every relation that can be analyzed. The error names the others.
-pub async fn collect(pg: &Instance, workspace: &Workspace) -> Result<()> {
-    let text = durable::text_if_exists(&workspace.scratch().join(FOREIGN_FILE)).unwrap_or_default();
-    let mut foreign: BTreeMap<String, BTreeSet<String>> = serde_json::from_str(&text).unwrap_or_default();
+pub async fn collect(pg: &Instance, id: u64) -> Result<()> {
+    let mut foreign = remembered(pg, id);
     let databases = databases(pg).await?;
     for database in &databases {
         // The next pass meets the same errors.
@@ -83,21 +82,32 @@ pub async fn collect(pg: &Instance, workspace: &Workspace) -> Result<()> {
 }
 
 /// The tables that have data but no statistics, or an index on expressions without them.
-pub async fn missing(pg: &Instance) -> Result<Vec<String>> {
+pub async fn missing(pg: &Instance, id: u64) -> Result<Vec<String>> {
     let condition = format!(
         "oid >= 16384 AND (
             reltuples <= 0 AND NOT {IS_ANALYZED} AND CASE
-                WHEN relkind = 'p' THEN reltuples < 0 AND relhassubclass
+                WHEN relkind = 'p' THEN relhassubclass
+                    AND (reltuples < 0 OR current_setting('server_version_num')::int < 140000)
                 WHEN relkind IN ('r', 'm') THEN relpages = 0 AND pg_relation_size(oid) > 0 END
             OR relkind IN ('r', 'm') AND reltuples > 0 AND oid IN (SELECT indrelid FROM pg_index
                 WHERE indexprs IS NOT NULL AND indpred IS NULL AND indexrelid NOT IN (SELECT starelid FROM pg_statistic)))"
     );
+    let mut foreign = remembered(pg, id);
     let mut all = Vec::new();
     for database in databases(pg).await? {
-        let found = relations(&connect(pg, &database).await?, &condition).await?;
+        let sql = connect(pg, &database).await?;
+        let expected = foreign.remove(&database).unwrap_or_default();
+        let mut found = relations(&sql, &format!("relkind = 'f' AND NOT {IS_ANALYZED}")).await?;
+        found.retain(|table| expected.contains(&table.name));
+        found.extend(relations(&sql, &condition).await?);
         all.extend(found.iter().map(|table| format!("{} in database {database}", table.name)));
     }
     Ok(all)
+}
+
+fn remembered(pg: &Instance, id: u64) -> BTreeMap<String, BTreeSet<String>> {
+    let file = Workspace::new(&pg.site.dir, pg.site.run_as, id).scratch().join(FOREIGN_FILE);
+    serde_json::from_str(&durable::text_if_exists(&file).unwrap_or_default()).unwrap_or_default()
 }
 
 /// Returns the errors of single relations.
