@@ -143,8 +143,8 @@ async fn way_back(client: &Client, major: u32) -> String {
     };
     format!(
         "{}.\nTo return to it, without the commits made since the upgrade:\n  \
-         On every host: systemctl stop tanist, and move data_dir and the configuration directory aside\n  \
-         On one host:   tanist restore {} --name NAME --address HOST\n  \
+         On every host: stop Tanist, and move data_dir and its configuration aside. Keep any backup key\n  \
+         On one host:   tanist restore {} --pg-bin OLD_BIN --name NAME --address HOST\n  \
          Then start it, and join the others. See handbook/return-from-an-upgrade.md in the manual.",
         earlier_window(window),
         window.restore_arguments.iter().map(shell_word).join(" ")

@@ -15,11 +15,20 @@ pub const CONFIRMATION_LIMIT: Duration = Duration::from_secs(25);
 const POLL: Duration = Duration::from_millis(200);
 const ACTIVE: &str = "FROM pg_replication_slots WHERE slot_type = 'logical' AND active AND NOT temporary";
 
-/// The slots whose consumers are connected, but take longer than `CONFIRMATION_LIMIT` to confirm a commit.
-pub async fn slow_slots(pg: &Instance) -> Result<Vec<String>> {
+/// How promptly the connected consumers confirm a commit.
+#[derive(Default)]
+pub struct Confirmations {
+    /// The time that the slowest one took, up to `CONFIRMATION_LIMIT`.
+    pub delay: Duration,
+    /// The slots whose consumers exceeded that limit.
+    pub slow_slots: Vec<String>,
+}
+
+pub async fn measure(pg: &Instance) -> Result<Confirmations> {
+    let mut found = Confirmations::default();
     let sql = pg.sql().await?;
     if sql.column("list its logical slots", &format!("SELECT slot_name {ACTIVE}")).await?.is_empty() {
-        return Ok(Vec::new());
+        return Ok(found);
     }
     // A periodic confirmation can fall into the first round by chance. The second then measures a whole period.
     for _ in 0..2 {
@@ -28,17 +37,18 @@ pub async fn slow_slots(pg: &Instance) -> Result<Vec<String>> {
         let behind = format!("SELECT slot_name {ACTIVE} AND coalesce(confirmed_flush_lsn <= '{lsn}', true)");
         let began = Instant::now();
         loop {
-            let slow = sql.column("list its logical slots", &behind).await?;
-            if slow.is_empty() {
+            found.slow_slots = sql.column("list its logical slots", &behind).await?;
+            found.delay = found.delay.max(began.elapsed());
+            if found.slow_slots.is_empty() {
                 break;
             }
             if began.elapsed() > CONFIRMATION_LIMIT {
-                return Ok(slow);
+                return Ok(found);
             }
             sleep(POLL).await;
         }
     }
-    Ok(Vec::new())
+    Ok(found)
 }
 
 /// The walsenders of the logical slots.

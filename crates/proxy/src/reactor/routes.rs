@@ -37,8 +37,10 @@ impl Reactor {
 
     /// Installs a routing table, and notifies pools and clients if it has changed.
     pub fn set_routing(self: &Rc<Self>, routing: Routing) {
-        if routing.primary.is_some() && self.served_term.replace(routing.term) != routing.term {
-            // The new primary may run another version of PostgreSQL.
+        // A new primary may run another version of PostgreSQL, and a login during an upgrade must wait for it.
+        let is_new = routing.primary.is_some() && self.served_term.replace(routing.term) != routing.term;
+        let is_upgrade = |routing: &Routing| routing.handover.as_ref().is_some_and(|to| to.restarts);
+        if is_new || is_upgrade(&routing) || is_upgrade(&self.pooler.routing.borrow()) {
             self.pooler.pools().iter().for_each(|pool| pool.share.parameters.clear());
         }
         let old = self.pooler.routing.replace(routing);

@@ -9,6 +9,7 @@ use api::units::span;
 use api::upgrade::{CHECK_EXPIRED, UpgradeBody, UpgradeCheck};
 use cluster::command::Kind;
 use cluster::epoch::{CutoverPlan, Purpose, UpgradePlan};
+use cluster::operation::INSPECTION_LEVEL;
 use cluster::{CodedError, NodeId, Term};
 use futures_util::future::join_all;
 use os::sync::Mutex;
@@ -37,6 +38,8 @@ pub(super) struct Checks {
     upgrade: UpgradePlan,
     report: Mutex<UpgradeCheck>,
     passed: Mutex<Option<(Instant, Premises)>>,
+    /// How long the shutdown may wait for the consumers of logical slots.
+    consumer_delay: Mutex<Duration>,
 }
 
 /// What must not change between the checks and the start of the upgrade.
@@ -68,6 +71,7 @@ impl Checks {
             },
             report: Mutex::new(UpgradeCheck { id, from, to, step, ..UpgradeCheck::default() }),
             passed: Mutex::default(),
+            consumer_delay: Mutex::default(),
             request,
             context,
             backups,
@@ -104,8 +108,10 @@ impl Checks {
         self.refuse(refusals);
         self.show(format!("trying PostgreSQL {} on every host", self.upgrade.to));
         let hosts = self.check_hosts(&premises.hosts, &survey);
-        let ((), slow) = tokio::join!(hosts, consumers::slow_slots(&self.context.local.pg));
-        self.refuse(consequences::slow_consumers(&slow.map_err(|why| self.on_this_host(why))?));
+        let ((), measured) = tokio::join!(hosts, consumers::measure(&self.context.local.pg));
+        let confirmations = measured.map_err(|why| self.on_this_host(why))?;
+        *self.consumer_delay.lock() = confirmations.delay;
+        self.refuse(consequences::slow_consumers(&confirmations.slow_slots));
         if !self.report().refusals.is_empty() {
             return Ok(());
         }
@@ -182,6 +188,10 @@ impl Checks {
         let unlogged = unlogged.map_err(|why| self.on_this_host(why))?.describe();
         let mut warnings = consequences::warnings(survey, &self.upgrade, &shared.aged());
         warnings.extend(unlogged.map(|tables| format!("the upgrade discards the rows of {tables}")));
+        if self.context.store.state().level < INSPECTION_LEVEL {
+            warnings
+                .push("members with an earlier Tanist skip some checks, and may expire the way back".into());
+        }
         let pinned: u64 = shared.proxy_statuses_of(|_| true).iter().map(|proxy| proxy.immovable).sum();
         warnings.extend(
             (pinned > 0).then(|| format!("the proxies will disconnect {pinned} of their pinned clients")),
@@ -203,7 +213,8 @@ impl Checks {
     async fn rehearse(&self, survey: &Survey) -> Result<(), CodedError> {
         let (pg, show) = (&self.context.local.pg, |step: &str| self.show(step.to_string()));
         let rehearsal = upgrade_check::rehearse(pg, &self.upgrade, survey, &show).await;
-        let expected = rehearsal.map_err(|why| self.on_this_host(why))? + RESTART_TIME;
+        let expected =
+            rehearsal.map_err(|why| self.on_this_host(why))? + RESTART_TIME + *self.consumer_delay.lock();
         let hold = plan::hold_time(&self.context);
         let mut report = self.report.lock();
         (report.expected_pause_ms, report.hold_ms) = (Some(millis(expected)), millis(hold));
@@ -227,7 +238,10 @@ impl Checks {
 
     fn plan(&self) -> Result<(Term, CutoverPlan), CodedError> {
         let expected = Duration::from_millis(self.report().expected_pause_ms.unwrap_or_default());
-        plan::plan(&self.context, Purpose::Upgrade(self.upgrade.clone()), expected)
+        let (term, mut plan) = plan::plan(&self.context, Purpose::Upgrade(self.upgrade.clone()), expected)?;
+        // The limit counts from the end of the shutdown.
+        plan.pause_limit_ms = plan.pause_limit_ms.saturating_sub(millis(*self.consumer_delay.lock()));
+        Ok((term, plan))
     }
 
     fn show(&self, step: String) {
