@@ -96,6 +96,7 @@ fn restore_changes_nothing_if_its_undo_would_need_damaged_wal_or_its_pause_is_ca
 
         backup(&cluster, &["now"]).await;
         let paused = pause(&cluster, &target);
+        backup(&cluster, &["now"]).await;
         json(conclude(&cluster, "--cancel"));
         let socket = Path::new(paused["host"].as_str().unwrap()).join(".s.PGSQL.5432");
         wait_until(|| !socket.exists(), "the server of the copy to stop").await;

@@ -11,6 +11,7 @@ use wal::control_file::ControlFile;
 use wal::history;
 
 use crate::catalog::RUN_ANNOTATION;
+use crate::config::normalized;
 use crate::error::{Error, Result};
 use crate::pgbackrest::{Pgbackrest, Report, copy};
 use crate::process::{REQUEST_LIMIT, TRANSFER_LIMIT};
@@ -41,7 +42,10 @@ impl Pgbackrest {
             None if has_backups => return Err(Error::StanzaMissing(self.stanza.clone())),
             known => {
                 let command = if known.is_some() { "stanza-upgrade" } else { "stanza-create" };
-                self.request(&[command, "--no-online"], REQUEST_LIMIT).await?;
+                // An asynchronous upload that finds its lock taken ends without a result, and the archiver then
+                // waits a minute for it.
+                let lock = format!("--lock-path={}", normalized(&self.dir.join("stanza-lock")));
+                self.request(&[command, "--no-online", &lock], REQUEST_LIMIT).await?;
                 String::new()
             }
         };

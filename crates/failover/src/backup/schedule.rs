@@ -91,7 +91,10 @@ impl<'a> Scheduler<'a> {
             self.reports.get(self.me).map(|(report, _)| report).filter(|_| self.is_archiving_primary())?;
         let is_due = |job| due_ms(self.state, job, self.now_ms).is_some_and(|due| due <= self.now_ms);
         let backup_first = job == Job::Verify && (self.running(Job::Backup).is_some() || is_due(Job::Backup));
-        if self.running(job).is_some() || !is_due(job) || backup_first || self.state.cutover.is_some() {
+        // A paused restore may last a day, during which the cluster still needs its backups.
+        let is_paused = self.state.cutover_operation().is_some_and(|it| it.paused_copy().is_some());
+        let is_blocked = self.state.cutover.is_some() && !(is_paused && job == Job::Backup);
+        if self.running(job).is_some() || !is_due(job) || backup_first || is_blocked {
             return None;
         }
         let runner = self.test_runner().filter(|_| job == Job::Verify).unwrap_or(own);
