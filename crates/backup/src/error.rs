@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use failover::backup::PlanError;
+
 /// Phrases of pgBackRest's TLS and HTTP errors, as a pattern for `grep -E`. The spaces keep paths from matching.
 pub(crate) const CONNECTION_ERRORS: &str =
     " certificate | CA file | HTTP | TLS |invalid xml |' in node '|header '|response status '";
@@ -15,7 +17,7 @@ pub enum Error {
     #[error(transparent)]
     Postgres(#[from] postgres::Error),
     #[error("{}: {}", .0.code(), .0)]
-    Plan(#[from] failover::backup::PlanError),
+    Plan(PlanError),
     #[error("TAN1010: pgBackRest 2.41 or later is required: {0}. Install the package pgbackrest")]
     NotInstalled(String),
     #[error(
@@ -104,6 +106,13 @@ pub enum Error {
          backups are lost, reset backup.repository and set it again"
     )]
     StanzaMissing(String),
+}
+
+// A derived conversion would make the cause a source, which is printed again.
+impl From<PlanError> for Error {
+    fn from(why: PlanError) -> Self {
+        Self::Plan(why)
+    }
 }
 
 impl Error {

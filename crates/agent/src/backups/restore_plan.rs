@@ -19,6 +19,7 @@ use crate::base::clock;
 
 /// A longer search for a restore point is left to the operation, because the request would time out.
 const SEARCH_LIMIT: Duration = Duration::from_secs(20);
+const PAUSES: &str = "The restore pauses at the target, and none of this happens until it is resumed.";
 const SEARCH_DEFERRED: &str = "The restore first searches the archived WAL, and changes nothing unless it \
     finds the restore point exactly once. A later --backup shortens the search.";
 
@@ -99,12 +100,11 @@ pub(super) async fn propose(service: &BackupService, body: &RestoreBody) -> Back
         }
     }
     notices.extend(affected_objects(service).await?);
+    if body.pause {
+        notices.push(PAUSES.into());
+    }
     let plan = RestorePlan {
-        target: if let Target::Name(name) = &found.target {
-            format!("name:{name}")
-        } else {
-            found.target.to_string()
-        },
+        target: as_argument(&found.target),
         history,
         backup: found.backup.label,
         keeps_superuser_password: service.local.roles.superuser().await?.ours,
@@ -121,6 +121,10 @@ pub(super) fn lack_of_room(service: &BackupService, bytes: u64) -> Option<String
     let has_old = Workspace::all(&site.dir, site.run_as).iter().any(Workspace::is_installed);
     let hint = "; 'tanist restore --remove-old' deletes replaced files, which an undo does not need";
     Some(format!("{why}{}", if has_old { hint } else { "" }))
+}
+
+fn as_argument(target: &Target) -> String {
+    if let Target::Name(name) = target { format!("name:{name}") } else { target.to_string() }
 }
 
 fn consequences(

@@ -106,7 +106,9 @@ impl UpgradeService {
     ) -> Result<(), String> {
         let mut problems = Vec::new();
         match script::result(&self.context.local.pg, id) {
-            Some(Err(why)) => problems.push(format!("the SQL failed, and clients were released: {why}")),
+            Some(Err(why)) => {
+                problems.push(format!("TAN1136: the SQL failed, and clients were released: {why}"))
+            }
             None if plan.runs_sql => {
                 problems.push("the SQL ran on another primary, whose logical slots may be lost".into())
             }

@@ -49,7 +49,7 @@ pub struct Args {
     #[arg(long, conflicts_with_all = NEW_CLUSTER)]
     in_place: bool,
     /// Return the running cluster to the state that the last restore in place replaced.
-    #[arg(long, conflicts_with_all = NEW_CLUSTER, conflicts_with_all = ["to", "timeline"], conflicts_with_all = LATER)]
+    #[arg(long, conflicts_with_all = NEW_CLUSTER, conflicts_with_all = ["to", "timeline", "remove_old"])]
     undo: bool,
     /// Delete the data files that a restore in place replaced. --undo does not need them.
     #[arg(long, conflicts_with_all = NEW_CLUSTER, conflicts_with_all = ["resume", "cancel"])]
@@ -108,14 +108,15 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     if args.remove_old {
         return remove_old_files(globals).await;
     }
-    if args.in_place && args.resume {
+    let is_in_place = args.in_place || args.undo;
+    if is_in_place && args.resume {
         return in_place::resume(globals).await;
     }
-    if args.in_place && args.cancel {
+    if is_in_place && args.cancel {
         return operation::run(&operation::Args::Cancel { kind: OperationKind::RestoreInPlace }, globals)
             .await;
     }
-    if args.in_place || args.undo {
+    if is_in_place {
         let (to, backup) = (args.to.clone(), args.backup.clone());
         let body = RestoreBody {
             to,

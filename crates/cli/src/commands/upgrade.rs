@@ -100,6 +100,12 @@ async fn upgrade(args: &Args, to: u32, globals: &Globals) -> Result<ExitCode> {
     let what = format!("from PostgreSQL {} to {to}", check.from);
     if check.operation.is_none() {
         globals.print_text(&describe(&check));
+        if let Some(file) = &args.sql_file {
+            globals.print_text(&format!(
+                "{} runs before clients are released. It has not been checked.",
+                file.display()
+            ));
+        }
         if args.dry_run {
             return finish(&check, false, format!("the cluster can be upgraded {what}"));
         }

@@ -23,7 +23,7 @@ pub(crate) async fn check_upgrade(api: ApiState, request: Request<UpgradeBody>) 
     }
     // psql would silently skip the rest of the line.
     if body.sql.as_ref().is_some_and(|sql| sql.contains('\0')) {
-        return Err(bad_request("the SQL contains a zero byte", "Correct the file of --sql-file"));
+        return Err(bad_request("the SQL contains a zero byte", "Save the file of --sql-file as UTF-8"));
     }
     ask_primary(&api, UpgradeCall::Check(body)).await
 }
