@@ -28,6 +28,9 @@ impl Snapshot {
         let copy = cluster.stage.plan.dir.join("snapshot");
         cluster.stage.stop(node);
         assert!(Command::new("cp").arg("-a").args([&of, &copy]).status().unwrap().success());
+        // The primary could otherwise remove the member just as it returns, when the cluster already looks settled.
+        let is_removed = |s: &Status| s.writable && !s.sync.names.contains(&node.name.to_string());
+        cluster.wait_until("the member to leave the synchronous standbys", is_removed).await;
         cluster.stage.start(node).unwrap();
         wait_until_streams(cluster, node).await;
         cluster.whole().await;
