@@ -34,7 +34,7 @@ const JOIN_RETRY: Micros = ms(500);
 const INBOX_MAX: usize = 256;
 
 fn bytes_of(state: &ClusterState) -> Vec<u8> {
-    postcard::to_allocvec(state).unwrap_or_default()
+    serde_json::to_vec(state).unwrap_or_default()
 }
 
 impl World {
@@ -83,7 +83,8 @@ impl World {
         let generation = self.hosts[at].agent.generation;
         let peer = self.peer(at);
         let log = peer.disk.clone();
-        let state: Arc<ClusterState> = Arc::new(postcard::from_bytes(&log.snapshot.data).unwrap_or_default());
+        let state: Arc<ClusterState> =
+            Arc::new(serde_json::from_slice(&log.snapshot.data).unwrap_or_default());
         let machine =
             (peer.id != 0).then(|| RaftMachine::new(peer.id, log, RaftTiming::default()).ok()).flatten();
         *peer = RaftPeer {
@@ -215,7 +216,7 @@ impl World {
         let peer = self.peer(at);
         peer.number += 1;
         let number = peer.number;
-        let Ok(bytes) = postcard::to_allocvec(&(own(at, generation), number, command)) else { return };
+        let Ok(bytes) = serde_json::to_vec(&(own(at, generation), number, command)) else { return };
         peer.waiting.insert(
             number,
             PendingCommand { agent, bytes: bytes.clone(), until: now + SUBMIT_LIMIT, again: now + REPEAT },

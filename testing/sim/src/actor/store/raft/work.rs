@@ -67,7 +67,7 @@ impl World {
         if let Some(snapshot) = &work.snapshot {
             let peer = self.peer(at);
             peer.applied = snapshot.index;
-            peer.state = Arc::new(postcard::from_bytes(&snapshot.data).unwrap_or_default());
+            peer.state = Arc::new(serde_json::from_slice(&snapshot.data).unwrap_or_default());
             self.raft_deliver_state(at);
         }
         self.raft_apply(at, generation, &work.committed);
@@ -114,7 +114,7 @@ impl World {
                 peer.fold = true;
             }
             self.raft_agree(c);
-            let Ok((whose, number, command)) = postcard::from_bytes::<(u64, u64, Command)>(&c.data) else {
+            let Ok((whose, number, command)) = serde_json::from_slice::<(u64, u64, Command)>(&c.data) else {
                 continue;
             };
             let peer = self.peer(at);
@@ -145,7 +145,7 @@ impl World {
         }
         group.applied = c.index;
         group.log.insert(c.index, c.data.clone());
-        if let Ok((_, _, command)) = postcard::from_bytes::<(u64, u64, Command)>(&c.data) {
+        if let Ok((_, _, command)) = serde_json::from_slice::<(u64, u64, Command)>(&c.data) {
             let _ = self.apply_command(&command);
         }
     }
