@@ -23,6 +23,7 @@ mod pgbackrest;
 mod process;
 mod recovery;
 mod restore;
+mod stanza;
 mod take;
 mod verify;
 

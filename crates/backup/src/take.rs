@@ -11,10 +11,9 @@ use wal::control_file::ControlFile;
 use wal::history;
 
 use crate::catalog::RUN_ANNOTATION;
-use crate::config::normalized;
 use crate::error::{Error, Result};
 use crate::pgbackrest::{Pgbackrest, Report, copy};
-use crate::process::{REQUEST_LIMIT, TRANSFER_LIMIT};
+use crate::process::TRANSFER_LIMIT;
 
 /// Only the newest history files matter, because each one lists all its ancestors.
 const HISTORIES_MAX: usize = 16;
@@ -40,14 +39,8 @@ impl Pgbackrest {
                 return Err(Error::OtherCluster(format!("system identifier {}", database.system_id)));
             }
             None if has_backups => return Err(Error::StanzaMissing(self.stanza.clone())),
-            known => {
-                let command = if known.is_some() { "stanza-upgrade" } else { "stanza-create" };
-                // An asynchronous upload that finds its lock taken ends without a result, and the archiver then
-                // waits a minute for it.
-                let lock = format!("--lock-path={}", normalized(&self.dir.join("stanza-lock")));
-                self.request(&[command, "--no-online", &lock], REQUEST_LIMIT).await?;
-                String::new()
-            }
+            None => self.create_stanza().await.map(|()| String::new())?,
+            Some(_) => self.upgrade_stanza().await.map(|()| String::new())?,
         };
         for name in timelines.into_iter().rev().take(HISTORIES_MAX).map(history::file_name) {
             // Skip files queued for the archiver: two uploads of one file would share a temporary name.

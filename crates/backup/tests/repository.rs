@@ -145,6 +145,7 @@ async fn backups_restore_to_each_kind_of_target_and_bad_input_is_refused() {
         return;
     }
     bad_repositories(&source).await;
+    interrupted_stanza_creation_is_completed(&source).await;
     source.run("pg_ctl", &["start", "-Dpgdata", "-lserver.log"]);
     source.sql("CREATE TABLE t (id int PRIMARY KEY)");
     sendable(source.tool.backup(&source.node, PORT, BackupStep::Full, 7, &drop)).await.unwrap();
@@ -195,6 +196,26 @@ async fn bad_repositories(source: &Source) {
     assert!(matches!(other.check(repository, &pgdata).await, Err(Error::OtherCluster(_))));
     other.choose_stanza(None).await.unwrap();
     assert_eq!(&other, tool);
+}
+
+async fn interrupted_stanza_creation_is_completed(source: &Source) {
+    let pgdata = source.node.pgdata();
+    let file =
+        |part: &str, suffix: &str| source.path(&format!("repository/{part}/main-1/{part}.info{suffix}"));
+    // This is the order in which pgBackRest writes them.
+    let files = [file("archive", ""), file("archive", ".copy"), file("backup", ""), file("backup", ".copy")];
+    for written in 0..3 {
+        fs::rename(&files[written], format!("{}.pgbackrest.tmp", files[written].display())).unwrap();
+        files[written + 1..].iter().for_each(|file| fs::remove_file(file).unwrap());
+        source.tool.prepare(&pgdata, false).await.unwrap();
+        assert!(files.iter().all(|file| file.exists()), "after {written} files");
+    }
+
+    files[2..].iter().for_each(|file| fs::remove_file(file).unwrap());
+    let backup = source.make_dir("repository/backup/main-1/20270101-000000F", 0o700);
+    assert!(source.tool.prepare(&pgdata, false).await.is_err() && !files[2].exists());
+    fs::remove_dir(backup).unwrap();
+    source.tool.prepare(&pgdata, false).await.unwrap();
 }
 
 async fn targets(source: &Source) {

@@ -24,12 +24,7 @@ impl Pgbackrest {
             &serde_json::to_vec(damage).expect("it has only plain values"),
             self.run_as,
         )?;
-        self.script(
-            r#""$@" repo-put --raw "$to" <"$from""#,
-            &[("from", &local.to_string_lossy()), ("to", &path)],
-        )
-        .await
-        .map(drop)
+        self.upload_raw(&local, &path).await
     }
 
     /// Returns whether the manifest of the backup `label` can be read. If not, marks that backup as found damaged by `run`.
