@@ -181,10 +181,10 @@ pub fn remarks(state: &ClusterState, new: &Settings) -> Vec<String> {
         all.push("Each server drops its logical slots at its next start.".to_string());
     }
     all.extend(override_remarks(old, new));
-    let members = state.members.len();
-    for (name, least) in
-        [("max_wal_senders", senders_min(members)), ("max_replication_slots", slots_min(members))]
-    {
+    for (name, least) in [
+        ("max_wal_senders", senders_min(state.member_count())),
+        ("max_replication_slots", slots_min(state.members_peak())),
+    ] {
         let asked = new.parameters.get(name).filter(|value| old.parameters.get(name) != Some(value));
         if asked.and_then(|value| value.trim().parse().ok()).is_some_and(|asked: usize| asked < least) {
             all.push(format!("PostgreSQL runs with {name} = {least}, the minimum for this cluster."));

@@ -19,6 +19,7 @@ mod rds;
 mod standby_cluster;
 mod sync_rule;
 mod trigger;
+mod trim;
 
 use crate::backup::BackupSettings;
 use crate::command::{Change, Command, StandbyChange};

@@ -31,6 +31,12 @@ pub use crate::types::StoreId;
 
 pub const HISTORY_MAX: usize = 1000;
 
+/// The number of elections that are kept. A member whose WAL is older than all of them cannot be promoted.
+pub const ELECTIONS_MAX: usize = 256;
+
+/// The compatibility level from which old elections and removed members are forgotten.
+pub const TRIM_LEVEL: u32 = 6;
+
 /// The number of previous settings that are kept for a rollback.
 pub const OLD_SETTINGS_MAX: usize = 16;
 
@@ -58,8 +64,10 @@ pub struct ClusterState {
     /// The synchronous replication rules under which commits might have been acknowledged. Empty only in
     /// standby clusters and RDS clusters.
     pub rules: Vec<ActiveRule>,
-    /// Every election, oldest first. The list is never trimmed, because it validates timeline histories.
+    /// The recent elections, oldest first. They validate timeline histories.
     pub elections: Vec<Election>,
+    #[cfg_attr(not(feature = "positional"), serde(skip_serializing_if = "Trimmed::is_empty"))]
+    pub trimmed: Trimmed,
     /// The cluster that this one follows, or is about to.
     pub follows: Option<Box<Follows>>,
     /// The outcome of this cluster's last promotion from a standby cluster.
@@ -71,7 +79,7 @@ pub struct ClusterState {
     pub last_rule_number: u64,
     /// The Raft ID for the next member that joins. IDs are never reused.
     pub raft_id_next: u64,
-    /// All members, including removed ones.
+    /// All members, including the most recently removed ones.
     pub members: BTreeMap<NodeId, Member>,
     pub settings: Settings,
     /// The revision at which `settings` took effect.
@@ -105,6 +113,25 @@ pub struct ClusterState {
     pub epochs: Vec<Epoch>,
     /// The last events, oldest first.
     pub history: VecDeque<HistoryEvent>,
+}
+
+/// What the state remembers of the elections and members that it no longer lists.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Trimmed {
+    /// The number of forgotten elections.
+    pub elections: usize,
+    /// The highest incarnation of a forgotten member. A new name starts above it, so that no `MemberId` is reused.
+    pub incarnation: u32,
+    /// The value of [`ClusterState::members_peak`]; 0 until a member is added at `TRIM_LEVEL`.
+    pub members_peak: usize,
+}
+
+impl Trimmed {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// A previous version of the cluster settings.
@@ -189,6 +216,18 @@ impl ClusterState {
     /// Every member with the id of its current incarnation, in the order of their names.
     pub fn member_ids(&self) -> impl Iterator<Item = (MemberId, &Member)> {
         self.members.iter().map(|(node, m)| (MemberId::new(node.clone(), m.incarnation), m))
+    }
+
+    /// The number of members that have not been removed.
+    #[must_use]
+    pub fn member_count(&self) -> usize {
+        self.members.values().filter(|member| member.state != MemberState::Removed).count()
+    }
+
+    /// The most members that the cluster has had at a time. Below `TRIM_LEVEL`, removed members count too.
+    #[must_use]
+    pub fn members_peak(&self) -> usize {
+        if self.trimmed.members_peak == 0 { self.members.len() } else { self.trimmed.members_peak }
     }
 
     /// The current incarnation of `node`.

@@ -13,7 +13,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use cluster::command::Change;
+use cluster::command::{Change, MemberState};
 use cluster::report::{LeaderReport, Progress, Report, ServerReport, VolumeFault, WalTrust};
 use cluster::standby_cluster::SourceProbe;
 use cluster::state::Phase;
@@ -297,6 +297,7 @@ impl Controller {
                 }
                 self.local.on_cluster_state(&self.state, &state);
                 self.state = state;
+                self.forget_former_members(now);
             }
             ControllerEvent::State(_) => {}
             ControllerEvent::Report(report) => self.receive_report(now, *report),
@@ -330,6 +331,14 @@ impl Controller {
                 self.resubmit_at = if answer.is_ok() { now } else { now + RESUBMIT };
             }
         }
+    }
+
+    /// Drops the last reports of removed members, each of which would stay listed in every heartbeat.
+    fn forget_former_members(&mut self, now: Time) {
+        const SILENCE: Duration = Duration::from_secs(60);
+        let is_member =
+            |node: &NodeId| self.state.members.get(node).is_some_and(|m| m.state != MemberState::Removed);
+        self.peers.retain(|node, heard| is_member(node) || now.since(heard.at) < SILENCE);
     }
 
     fn done(&mut self, now: Time, action: Action, outcome: Result<ActionOutcome, ActionError>) {

@@ -100,6 +100,8 @@ pub struct ServerConfig {
     pub promotion: Promotion,
     /// How many members the cluster has, to size walsenders and slots.
     pub members: usize,
+    /// The most members that there have been. `max_replication_slots` never falls, because users may fill the room.
+    pub members_peak: usize,
     /// Cluster-wide parameters. Settings that Tanist manages take precedence.
     pub parameters: BTreeMap<String, String>,
     /// This member's overrides of `parameters`.

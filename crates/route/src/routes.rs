@@ -307,20 +307,19 @@ fn openings(state: &ClusterState) -> Vec<TermOpening> {
     told.collect()
 }
 
-/// The latest opened term and all terms whose timelines are its ancestors. An upgraded database starts on timeline 1
+/// The latest opened term and the recent terms whose timelines are its ancestors. An upgraded database starts on timeline 1
 /// again, but continues the timeline on which the old version was shut down.
 fn ancestor_terms(state: &ClusterState) -> BTreeSet<Term> {
-    let elections = &state.elections;
+    let mut elections = state.elections.iter().rev().take(OPENINGS_MAX);
     let mut ancestor_terms = BTreeSet::new();
-    let mut next = elections.iter().rev().find(|e| e.opened.is_some());
+    let mut next = elections.find(|e| e.opened.is_some());
     while let Some(e) = next {
         ancestor_terms.insert(e.term);
         let epoch = state.epochs.iter().rfind(|epoch| epoch.term <= e.term);
         let upgrade = epoch
             .filter(|epoch| epoch.plan.purpose.is_upgrade() && epoch.base.lineage.timeline == e.parent_tli);
         let parent = upgrade.map_or(e.parent_tli, |epoch| epoch.previous.lineage.timeline);
-        // The term decreases in each iteration, so the loop ends.
-        next = elections.iter().rev().find(|p| p.tli == parent && p.term < e.term);
+        next = elections.find(|p| p.tli == parent);
     }
     ancestor_terms
 }

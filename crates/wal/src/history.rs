@@ -106,11 +106,8 @@ pub fn extend(parent: Option<&[u8]>, timeline: Timeline, end: Lsn, reason: &str)
 /// Empty for a timeline without ancestors.
 #[must_use]
 pub fn format(lineage: &Lineage, reason: &str) -> Vec<u8> {
-    let mut text: Option<Vec<u8>> = None;
-    for b in &lineage.ancestors {
-        text = Some(extend(text.as_deref(), b.timeline, b.end, reason));
-    }
-    text.unwrap_or_default()
+    let entries: Vec<_> = lineage.ancestors.iter().map(|b| extend(None, b.timeline, b.end, reason)).collect();
+    entries.join(&b'\n')
 }
 
 /// Checks that the history `text` of the new `timeline` branches directly from `base`, at or after `end`, the

@@ -10,6 +10,7 @@
 
 use std::path::Path;
 
+use cluster::state::ELECTIONS_MAX;
 use cluster::{Lineage, Timeline};
 use os::{RunAs, durable};
 
@@ -17,15 +18,25 @@ use crate::history::{self, HistoryError};
 
 const PLACEHOLDER: &[u8] = b"# This timeline number was skipped by Tanist.\n";
 
-/// Writes the correct history file for each timeline in `lineage`, and a placeholder for each other number
-/// below `next` that has no file.
+/// How many of the newest history files are compared with the history, whose length each of them repeats.
+const COMPARED_MAX: usize = 4;
+
+/// Writes the correct history file for each of the last `ELECTIONS_MAX` timelines in `lineage`, and a placeholder for
+/// each other number from there up to `next` that has no file.
 ///
 /// A history file may be missing because a base backup includes only the newest one. It may also be a
 /// placeholder from a primary that did not know that the timeline had been used.
 pub fn complete(pg_wal: &Path, lineage: &Lineage, next: Timeline, owner: RunAs) -> Result<(), HistoryError> {
     let ancestors = lineage.ancestors.iter().map(|branch| branch.timeline);
     let used: Vec<Timeline> = ancestors.chain([lineage.timeline]).collect();
-    for (depth, timeline) in used.iter().copied().enumerate().skip(1) {
+    let first = used.len().saturating_sub(ELECTIONS_MAX);
+    for (depth, timeline) in used.iter().copied().enumerate().skip(first.max(1)) {
+        if depth + COMPARED_MAX < used.len()
+            && let Ok(file) = pg_wal.join(history::file_name(timeline)).metadata()
+            && file.len() > PLACEHOLDER.len() as u64
+        {
+            continue;
+        }
         let text = history::read(pg_wal, timeline)?;
         let past = Lineage { ancestors: lineage.ancestors.iter().copied().take(depth).collect(), timeline };
         if text.and_then(|text| history::parse(timeline, &text).ok()).as_ref() != Some(&past) {
@@ -33,7 +44,7 @@ pub fn complete(pg_wal: &Path, lineage: &Lineage, next: Timeline, owner: RunAs) 
         }
     }
     let present = history::list(pg_wal)?;
-    let oldest = used.first().copied().unwrap_or(lineage.timeline);
+    let oldest = used[first];
     let numbers = (oldest.0.saturating_add(1)..next.0).map(Timeline);
     for timeline in numbers.filter(|timeline| present.binary_search(timeline).is_err()) {
         history::install(pg_wal, timeline, PLACEHOLDER, owner)?;

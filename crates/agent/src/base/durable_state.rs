@@ -18,8 +18,18 @@ use os::sync::Mutex;
 pub struct DurableState(Mutex<StateFile>);
 
 impl DurableState {
-    pub fn open(path: &Path) -> Result<Self, DurableStateError> {
-        Ok(Self(Mutex::new(StateFile::open(path)?)))
+    /// A timeline history that was too long for the file is read from `pg_wal`.
+    pub fn open(path: &Path, pg_wal: &Path) -> Result<Self, DurableStateError> {
+        let mut file = StateFile::open(path)?;
+        let state = &mut file.state;
+        if let Some(lineage) = state.resigned_lineage.take_if(|lineage| lineage.ancestors.is_empty()) {
+            match wal::history::lineage(pg_wal, lineage.timeline) {
+                Ok(whole) if !whole.ancestors.is_empty() => state.resigned_lineage = Some(whole),
+                // The next election then reads the end of the WAL, as it does after a crash.
+                Ok(_) | Err(_) => (state.resigned_at, state.resigned_clean) = (None, false),
+            }
+        }
+        Ok(Self(Mutex::new(file)))
     }
 
     #[must_use]
@@ -41,6 +51,8 @@ impl DurableState {
 
 /// The election state normally takes a few hundred bytes.
 pub const SLOT_BYTES: usize = 16 * 1024;
+/// These fill at most two thirds of a slot.
+const STORED_ANCESTORS_MAX: usize = 200;
 const MAGIC: u32 = 0x5441_4E31;
 const HEADER_BYTES: usize = 20;
 
@@ -107,7 +119,13 @@ impl StateFile {
 
     pub fn write(&mut self, state: ElectionState) -> Result<(), DurableStateError> {
         let io = |source| DurableStateError::Io { path: self.path.clone(), source };
-        let body = serde_json::to_vec(&state).map_err(|e| io(e.into()))?;
+        let mut stored = state.clone();
+        if let Some(lineage) = &mut stored.resigned_lineage
+            && lineage.ancestors.len() > STORED_ANCESTORS_MAX
+        {
+            lineage.ancestors.clear();
+        }
+        let body = serde_json::to_vec(&stored).map_err(|e| io(e.into()))?;
         if body.len() > SLOT_BYTES - HEADER_BYTES {
             return Err(DurableStateError::TooLarge(body.len()));
         }
@@ -144,7 +162,8 @@ fn read_slot(file: &File, slot: u64) -> Option<(u64, Vec<u8>)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cluster::Term;
+    use cluster::lineage::Branch;
+    use cluster::{Lineage, Lsn, Term, Timeline};
 
     fn promised(term: u64) -> ElectionState {
         ElectionState { promise: Term(term), ..ElectionState::default() }
@@ -163,6 +182,20 @@ mod tests {
         assert_eq!(StateFile::open(&path).unwrap().state, promised(4));
         file.file.write_all_at(&[0; 2 * SLOT_BYTES], 0).unwrap();
         assert!(matches!(StateFile::open(&path), Err(DurableStateError::Damaged(_))));
+    }
+
+    #[test]
+    fn long_history_is_read_from_its_file_after_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || DurableState::open(&dir.path().join("vows"), dir.path()).unwrap();
+        let ancestors = (1..5000).map(|n| Branch { timeline: Timeline(n), end: Lsn(n.into()) }).collect();
+        let lineage = Lineage { ancestors, timeline: Timeline(5000) };
+        let text = wal::history::format(&lineage, "");
+        let resigned = ElectionState { resigned_lineage: Some(lineage), resigned_clean: true, ..promised(4) };
+        open().persist(|state| *state = resigned.clone()).unwrap();
+        assert_eq!(open().current(), promised(4));
+        std::fs::write(dir.path().join(wal::history::file_name(Timeline(5000))), text).unwrap();
+        assert_eq!(open().current(), resigned);
     }
 
     #[test]

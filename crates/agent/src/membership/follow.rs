@@ -25,7 +25,8 @@ pub(crate) async fn follow_members(store: Store, peers: Peers, local: Arc<LocalS
             peers.set_peers(&others(&now, &config.name, &voters));
             local.pg.set_member(now.member_id(&config.name).filter(|id| id.incarnation > 0));
             let mut server = local.pg.config();
-            server.members = now.members.len().max(3);
+            server.members = now.member_count();
+            server.members_peak = now.members_peak();
             let is_resized = server.sizing != now.settings.sizing();
             server.set_parameters(&now.settings);
             server.archiving = backups::server::archiving(&local, &now, &now.settings.backup);

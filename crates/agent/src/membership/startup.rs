@@ -64,7 +64,8 @@ pub(crate) async fn open_or_join(
     if start == RaftStartMode::Restart && !state_file.exists() {
         return Err(durable_state::DurableStateError::Damaged(state_file).into());
     }
-    let durable_state = Arc::new(block_in_place(|| DurableState::open(&state_file))?);
+    let pg_wal = paths::pgdata(config).join("pg_wal");
+    let durable_state = Arc::new(block_in_place(|| DurableState::open(&state_file, &pg_wal))?);
     let (store, inbox) = match block_in_place(|| open_store::open(config, &dir, &start, joined_state, peers))
     {
         Ok(opened) => opened,

@@ -1,7 +1,7 @@
 //! Applies the commands of a term change: `BeginTerm`, `Elect` and `Opened`.
 
 use super::eligibility::check_eligible;
-use super::trigger;
+use super::{trigger, trim};
 use crate::command::{Change, Command};
 use crate::history::reason::{MissingEvidence, Reason, UnprovenCondition};
 use crate::member::MemberState;
@@ -221,6 +221,7 @@ pub(super) fn opened(s: &mut ClusterState, c: &Command) -> Result<()> {
     e.opened = Some(Opening { switch_lsn: *switch_lsn, next_xid: *next_xid });
     s.sysid = *sysid;
     open(s, c);
+    trim::elections(s);
     s.note(c, Reason::Opened { leader: c.by.clone(), timeline: *timeline, switch_lsn: *switch_lsn });
     Ok(())
 }

@@ -6,6 +6,7 @@ use alloc::vec;
 
 use super::election::push_rule;
 use super::operations::current_member;
+use super::trim;
 use crate::command::Command;
 use crate::history::reason::Reason;
 use crate::member::{Addresses, Kind, Member, MemberState, Registration};
@@ -16,10 +17,10 @@ use crate::protocol::election_state::RebuildMethod;
 use crate::protocol::lineage::{INITDB_TIMELINE, TIMELINE_STRIDE};
 use crate::protocol::sync_rule::{ActiveRule, SyncRule};
 use crate::refused::{CommandRefusal, Result};
-use crate::state::{ClusterState, FIRST_LEVEL};
+use crate::state::{ClusterState, FIRST_LEVEL, TRIM_LEVEL};
 use crate::types::{MemberId, NodeId, Position, StoreId, Term, Timeline};
 
-/// The maximum number of members, including removed ones.
+/// The maximum number of members. Removed ones are remembered while there is room.
 const MEMBERS_MAX: usize = 64;
 
 fn registered(r: &Registration) -> Member {
@@ -104,7 +105,9 @@ pub(super) fn add(s: &mut ClusterState, c: &Command, node: &NodeId, r: &Registra
     if old.is_some_and(|m| m.state != MemberState::Removed) {
         return Err(CommandRefusal::MemberExists(node.clone()));
     }
-    if old.is_none() && s.members.len() >= MEMBERS_MAX {
+    let incarnation = old.map(|m| m.incarnation);
+    let peak = s.members_peak();
+    if incarnation.is_none() && s.members.len() >= MEMBERS_MAX && !trim::removed_member(s) {
         return Err(CommandRefusal::BadSettings("a cluster can have at most 64 members".to_string()));
     }
     let mut member = registered(r);
@@ -114,8 +117,11 @@ pub(super) fn add(s: &mut ClusterState, c: &Command, node: &NodeId, r: &Registra
         }
         member.kind = Kind::Witness;
     }
-    member.incarnation = old.map_or(0, |m| m.incarnation);
+    member.incarnation = incarnation.unwrap_or(s.trimmed.incarnation);
     s.members.insert(node.clone(), member);
+    if s.level >= TRIM_LEVEL {
+        s.trimmed.members_peak = peak.max(s.member_count());
+    }
     s.note(c, Reason::MemberAdded(node.clone()));
     Ok(())
 }

@@ -52,7 +52,7 @@ pub enum Trigger {
     Stuck { phase: Phase, waited_ms: u64 },
 }
 
-/// The permanent record of an election, against which timeline histories are validated.
+/// The record of an election, against which timeline histories are validated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Election {
     pub term: Term,

@@ -59,13 +59,20 @@ impl Lineage {
         self.ancestors.iter().find(|b| lsn < b.end).map_or(self.timeline, |b| b.timeline)
     }
 
+    /// How many of the oldest ancestors equal those in `others`.
+    #[must_use]
+    pub fn ancestors_in_common(&self, others: &[Branch]) -> usize {
+        self.ancestors.iter().zip(others).take_while(|(own, other)| own == other).count()
+    }
+
     /// Whether a server with this history, whose WAL ends at `end`, can follow the history `other` without a
     /// rewind.
     /// `end` is compared with the point at which `other` left this timeline, not with the latest switch point
     /// of `other`.
     #[must_use]
     pub fn can_follow(&self, end: Lsn, other: &Self) -> bool {
-        let shared = self.ancestors.iter().all(|b| other.end_of(b.timeline) == Some(b.end));
+        let mut rest = self.ancestors.iter().skip(self.ancestors_in_common(&other.ancestors));
+        let shared = rest.all(|b| other.end_of(b.timeline) == Some(b.end));
         let newest_fits = match other.end_of(self.timeline) {
             Some(switch) => end <= switch,
             None => self.timeline == other.timeline,
@@ -75,7 +82,7 @@ impl Lineage {
 
     /// Whether an election accounts for every timeline switch in this history.
     ///
-    /// Empty placeholder timelines are ignored, and so is the history of a database before its adoption.
+    /// Empty placeholder timelines are ignored, and so is the history before the first of the `elections`.
     #[must_use]
     pub fn is_legal(&self, elections: &[Election]) -> bool {
         let root = elections.first().map(|first| first.parent_tli);

@@ -98,7 +98,10 @@ pub fn owned(config: &ServerConfig, dir: &NodeDir, features: &VersionFeatures) -
     set("port", config.port.to_string());
     set("unix_socket_directories", dir.sockets().display().to_string());
     set("max_wal_senders", at_least(config, "max_wal_senders", senders_needed(config, dir)));
-    set("max_replication_slots", at_least(config, "max_replication_slots", slots_min(config.members)));
+    set(
+        "max_replication_slots",
+        at_least(config, "max_replication_slots", slots_min(config.members.max(config.members_peak))),
+    );
     for (name, floor) in raised(config) {
         set(name, floor.to_string());
     }
@@ -165,7 +168,7 @@ pub const ON_COMMAND_LINE: [(&str, &str); 5] = [
 /// already runs with that value keeps it.
 fn senders_needed(config: &ServerConfig, dir: &NodeDir) -> usize {
     let recorded = ControlFile::read(&dir.pgdata()).map_or(0, |control| control.limits.max_wal_senders);
-    let kept = slots_min(config.members).min(recorded as usize);
+    let kept = slots_min(config.members.max(config.members_peak)).min(recorded as usize);
     senders_min(config.members).max(kept).max(config.floor.max_wal_senders as usize)
 }
 

@@ -58,10 +58,11 @@ pub fn continues(known: &StateRecord, found: &StateRecord) -> Result<(), Integri
     let both = known.mark(own).zip(found.mark(own));
     let elected =
         |s: &ClusterState| s.elections.iter().map(|e| (e.term, e.leader.clone())).collect::<Vec<_>>();
+    let trimmed = theirs.trimmed.elections.saturating_sub(ours.trimmed.elections);
     let same = theirs.store == ours.store
         && both.is_none_or(|(a, b)| a == b)
         && contains_last_event(theirs, ours)
-        && elected(theirs).starts_with(&elected(ours));
+        && elected(theirs).starts_with(elected(ours).get(trimmed..).unwrap_or_default());
     if same { Ok(()) } else { Err(IntegrityError::Diverged { found: other, known: own }) }
 }
 

@@ -36,7 +36,7 @@ struct CompletedLeaderChange<'a> {
 }
 
 pub(super) fn write(page: &mut MetricsPage, state: &ClusterState) {
-    let elections = state.elections.len();
+    let elections = state.trimmed.elections + state.elections.len();
     page.one(
         "elections_total",
         "counter",
