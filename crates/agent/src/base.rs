@@ -8,6 +8,7 @@ pub(crate) mod digest;
 pub(crate) mod durable_state;
 pub(crate) mod error;
 pub(crate) mod failing_proxies;
+pub(crate) mod heartbeat;
 pub(crate) mod level;
 pub(crate) mod member_lock;
 pub(crate) mod member_server;

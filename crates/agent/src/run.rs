@@ -23,8 +23,8 @@ use tokio::time::Instant;
 use crate::actions::context::ActionContext;
 use crate::actions::executor::Executor;
 use crate::actions::routing;
-use crate::base::build;
 use crate::base::clock::{self, SUBMIT_LIMIT};
+use crate::base::heartbeat;
 use crate::base::timer::Timer;
 
 /// The primary's server is probed directly once its last heartbeat is this old.
@@ -321,7 +321,7 @@ impl Agent {
             report.rds = self.context.shared.observed().map(|(observation, _)| Box::new(observation));
             report.checkup.clone_from(&self.context.shared.checkup.lock());
             report.cpu_limited = self.context.shared.cpu_limited.load(Ordering::Relaxed);
-            self.context.peers.broadcast(peers::FrameKind::Report, &build::write(&report).into());
+            heartbeat::send(&self.context.peers, &mut report, &self.context.shared.snapshot());
             self.last_report = Some(report);
         } else if let Some(report) = self.controller.withheld_report(now) {
             self.last_report = Some(report);

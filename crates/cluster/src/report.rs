@@ -3,6 +3,7 @@
 //! One message serves as heartbeat, vote and probe result. It only describes its sender and never gives
 //! orders. Promises appear in it only after they have been flushed to disk.
 
+mod abbreviation;
 mod checks;
 
 use alloc::boxed::Box;
@@ -19,6 +20,7 @@ use crate::standby_cluster::SourceProbe;
 use crate::state::LEVEL;
 use crate::types::{CodedError, Lsn, MemberId, NodeId, Position, StoreId, Term};
 
+pub use abbreviation::{Abbreviation, HistoryPrefix};
 pub use checks::{Checkup, ReportedProblem, VolumeCondition, VolumeContents, VolumeFault};
 
 /// The prefix, in `ServerReport::pending_restart`, of a logical slot that has not been copied yet.
@@ -93,9 +95,24 @@ pub struct Report {
     /// The result of the sender's last periodic checks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkup: Option<Box<Checkup>>,
+    /// What other members may omit from the timeline histories in their reports to the sender.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub known_history: Option<HistoryPrefix>,
+    /// Set only while the report is in transit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub abbreviation: Option<Box<Abbreviation>>,
 }
 
 impl Report {
+    /// The timeline histories in this report. Their order is part of the protocol between agents.
+    pub fn histories_mut(&mut self) -> impl Iterator<Item = &mut Lineage> {
+        let server = self.server.iter_mut().map(|server| &mut server.lineage);
+        server
+            .chain(self.recruited.iter_mut().map(|reply| &mut reply.lineage))
+            .chain(&mut self.promises.resigned_lineage)
+            .chain(self.source.iter_mut().flatten().map(|source| &mut source.lineage))
+    }
+
     /// The extensions that would fail with the sender as the primary.
     #[must_use]
     pub fn missing_extensions(&self) -> &[String] {
@@ -146,6 +163,8 @@ impl Report {
             volumes: Vec::new(),
             checkup: None,
             cpu_limited: false,
+            known_history: None,
+            abbreviation: None,
         }
     }
 }

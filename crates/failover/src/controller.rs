@@ -262,6 +262,8 @@ impl Controller {
             volumes: self.local.volumes.clone(),
             checkup: None,
             cpu_limited: false,
+            known_history: None,
+            abbreviation: None,
         }
     }
 

@@ -145,9 +145,9 @@ impl Peers {
         }
     }
 
-    pub fn broadcast(&self, kind: FrameKind, body: &Bytes) {
-        for connection in self.connections.lock().values() {
-            connection.send(Frame { kind, body: body.clone() });
+    pub fn send_to_each(&self, kind: FrameKind, mut body_for: impl FnMut(&NodeId) -> Bytes) {
+        for (node, connection) in self.connections.lock().iter() {
+            connection.send(Frame { kind, body: body_for(node) });
         }
     }
 

@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::calls::Dispatcher;
 use super::{hba, verifier};
+use crate::base::heartbeat;
 use crate::base::snapshot::SharedSnapshot;
 use crate::membership::join;
 use crate::membership::other_store::ReportFilter;
@@ -42,7 +43,7 @@ pub(crate) async fn serve_peers(
                     inbox.deliver(from, body);
                 }
             }
-            MessageKind::Report => reports.take(&from, &body),
+            MessageKind::Report => reports.take(&from, &body, &shared),
             MessageKind::Request => {
                 let store = store.clone();
                 reply(message.answer, async move {
@@ -98,10 +99,10 @@ struct HeartbeatReceiver {
 }
 
 impl HeartbeatReceiver {
-    fn take(&mut self, from: &NodeId, body: &[u8]) {
+    fn take(&mut self, from: &NodeId, body: &[u8], shared: &SharedSnapshot) {
         match serde_json::from_slice::<Report>(body) {
-            Ok(report) if report.member.node == *from => {
-                if self.filter.admits(&report) {
+            Ok(mut report) if report.member.node == *from => {
+                if self.filter.admits(&report) && heartbeat::expand(&mut report, &shared.snapshot()) {
                     let _ = self.events.send(ControllerEvent::Report(Box::new(report)));
                 }
             }
