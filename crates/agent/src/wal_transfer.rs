@@ -6,12 +6,13 @@
 pub(crate) mod staged;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::command::Kind;
 use cluster::{ClusterState, Lineage, Lsn, MemberId, NodeId, Timeline};
 use host_config::HostConfig;
-use peers::Peers;
+use peers::{BulkConnection, Peers};
 use postgres::{Error, LocalServer};
 use serde::{Deserialize, Serialize};
 use wal::fetch::{CHUNK_BYTES_MAX, StagedWal, WalChunk, WalSource};
@@ -21,16 +22,16 @@ use crate::base::paths::{pgdata, wal_dir};
 
 /// Separates a response's JSON from the WAL bytes that follow. Compact JSON never contains a newline.
 const JSON_END: u8 = b'\n';
+const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum WalRequest {
+    /// All history files, which exceed a message after about 300 timelines. Earlier releases know only this request.
     Histories,
+    /// The history files of this timeline and all later ones.
+    HistoriesFrom(Timeline),
     /// Requests WAL from the history of `timeline`, starting at the given LSN.
-    Bytes {
-        timeline: Timeline,
-        at: Lsn,
-        bytes_max: u32,
-    },
+    Bytes { timeline: Timeline, at: Lsn, bytes_max: u32 },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,7 +77,10 @@ pub async fn answer(config: Arc<HostConfig>, state: &ClusterState, from: &NodeId
 
 fn look_up(wal_source: &WalSource, request: WalRequest) -> postgres::Result<(WalResponse, Vec<u8>)> {
     match request {
-        WalRequest::Histories => Ok((WalResponse::Histories(wal_source.histories()?), Vec::new())),
+        WalRequest::Histories => look_up(wal_source, WalRequest::HistoriesFrom(Timeline(0))),
+        WalRequest::HistoriesFrom(first) => {
+            Ok((WalResponse::Histories(wal_source.histories(first)?), Vec::new()))
+        }
         WalRequest::Bytes { timeline, at, bytes_max } => {
             let WalChunk { timeline, at, bytes } = wal_source.read(timeline, at, bytes_max)?;
             Ok((WalResponse::Bytes { timeline, at }, bytes))
@@ -97,10 +101,15 @@ pub async fn fetch(
     let site = local.site();
     let mut staged = StagedWal::begin(&site.dir.pgdata(), ours, range.from, site.run_as)?;
     let mut lineage = Lineage { ancestors: Vec::new(), timeline: range.timeline };
-    let (WalResponse::Histories(histories), _) = ask(peers, address, range, WalRequest::Histories).await?
-    else {
-        return Err(unexpected_response());
-    };
+    let holder = &range.holder.node;
+    let mut connection = BulkConnection::new(peers.identity(), holder, address);
+    queue(&mut connection, WalRequest::HistoriesFrom(ours));
+    let mut response = receive(&mut connection, holder).await;
+    if matches!(response, Err(Error::BadAnswer(_))) {
+        queue(&mut connection, WalRequest::Histories);
+        response = receive(&mut connection, holder).await;
+    }
+    let (WalResponse::Histories(histories), _) = response? else { return Err(unexpected_response()) };
     for (timeline, text) in histories.into_iter().filter(|(t, _)| *t <= range.timeline) {
         if timeline == range.timeline {
             lineage = history::parse(timeline, &text)?;
@@ -110,11 +119,16 @@ pub async fn fetch(
         }
     }
     let mut at = staged.first();
-    // Each iteration advances by at least one byte, or fails.
+    // The size of a segment is a multiple of that of a chunk, so the next requests are known in advance.
+    let mut requested = at;
     while at < range.to {
-        let bytes_max = u32::try_from(range.to.bytes_past(at)).unwrap_or(u32::MAX).min(CHUNK_BYTES_MAX);
-        let request = WalRequest::Bytes { timeline: range.timeline, at, bytes_max };
-        match ask(peers, address, range, request).await? {
+        while requested < range.to && connection.has_room() {
+            let bytes_max =
+                u32::try_from(range.to.bytes_past(requested)).unwrap_or(u32::MAX).min(CHUNK_BYTES_MAX);
+            queue(&mut connection, WalRequest::Bytes { timeline: range.timeline, at: requested, bytes_max });
+            requested.0 += u64::from(bytes_max);
+        }
+        match receive(&mut connection, holder).await? {
             (WalResponse::Bytes { timeline, at: start }, bytes) if start == at => {
                 at = staged.put(&WalChunk { timeline, at, bytes: bytes.to_vec() })?;
                 progress(at);
@@ -125,18 +139,12 @@ pub async fn fetch(
     local.lifecycle.put_in_place(staged, lineage, range.to).await
 }
 
-async fn ask(
-    peers: &Peers,
-    address: &str,
-    of: &WalRange,
-    request: WalRequest,
-) -> postgres::Result<(WalResponse, Bytes)> {
-    let body = serde_json::to_vec(&request).unwrap_or_default();
-    let asked = peers.ask_for_wal(address, Bytes::from(body)).await;
-    let (who, answer) = asked.map_err(|e| Error::Unreachable(e.to_string()))?;
-    if who != of.holder.node {
-        return Err(Error::BadAnswer(format!("connected to {who} instead of {}", of.holder.node)));
-    }
+fn queue(connection: &mut BulkConnection, request: WalRequest) {
+    connection.queue(serde_json::to_vec(&request).unwrap_or_default().into());
+}
+
+async fn receive(connection: &mut BulkConnection, who: &NodeId) -> postgres::Result<(WalResponse, Bytes)> {
+    let answer = connection.next_answer(ANSWER_LIMIT).await.map_err(|e| Error::Unreachable(e.to_string()))?;
     let end = answer.iter().position(|b| *b == JSON_END).unwrap_or(answer.len());
     match serde_json::from_slice(&answer[..end]) {
         Ok(WalResponse::No(why)) => {

@@ -42,7 +42,6 @@ pub use identity::{Identity, Principal};
 pub use signatures::signature_algorithms;
 pub use subscribers::{Subscriber, Subscribers};
 pub use subscription::subscribe;
-pub use transport::{
-    BulkConnection, IncomingMessage, Peers, PeersConfig, VerifierConnection, ask_verifier, relay,
-};
+pub use transport::bulk::BulkConnection;
+pub use transport::{IncomingMessage, Peers, PeersConfig, VerifierConnection, ask_verifier, relay};
 pub use trust_store::{CaFingerprint, TrustStore, TrustStoreEntry};

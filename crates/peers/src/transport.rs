@@ -1,5 +1,6 @@
 //! An agent's listeners, and its outgoing connections to the other agents.
 
+pub(crate) mod bulk;
 pub mod relay;
 
 use std::collections::BTreeMap;
@@ -156,11 +157,6 @@ impl Peers {
         ask(&self.identity, FrameKind::Request, address, body, ANSWER_LIMIT).await
     }
 
-    /// Asks for WAL, over a connection of its own, so that it delays no heartbeat.
-    pub async fn ask_for_wal(&self, address: &str, body: Bytes) -> Result<(NodeId, Bytes), PeersError> {
-        ask(&self.identity, FrameKind::Wal, address, body, ANSWER_LIMIT).await
-    }
-
     /// Sends a request about the recipient's host to the agent at `address`, on a dedicated connection.
     pub async fn call(&self, address: &str, body: Bytes) -> Result<(NodeId, Bytes), PeersError> {
         self.call_within(address, body, ANSWER_LIMIT).await
@@ -205,41 +201,6 @@ impl VerifierConnection {
         let (mut stream, _) = connect(identity, address).await?;
         let answer = exchange(&mut stream, address, &request).await?;
         self.0 = Some((address.to_string(), stream));
-        Ok(answer)
-    }
-}
-
-/// A connection to one member that stays open between requests for database files.
-pub struct BulkConnection {
-    identity: Identity,
-    node: NodeId,
-    address: String,
-    stream: Option<TlsStream>,
-}
-
-impl BulkConnection {
-    #[must_use]
-    pub fn new(identity: &Identity, node: &NodeId, address: &str) -> Self {
-        Self { identity: identity.clone(), node: node.clone(), address: address.to_string(), stream: None }
-    }
-
-    /// Sends a request of the kind `Wal`. After a failure, the next request connects again.
-    pub async fn ask(&mut self, body: Bytes) -> Result<Bytes, PeersError> {
-        let late = |_| PeersError::Timeout(self.address.clone());
-        let mut stream = match self.stream.take() {
-            Some(stream) => stream,
-            None => match timeout(ANSWER_LIMIT, connect(&self.identity, &self.address))
-                .await
-                .map_err(late)??
-            {
-                (stream, who) if who == self.node => stream,
-                (_, who) => return Err(unreachable_at(&self.address, format!("it is the address of {who}"))),
-            },
-        };
-        let request = Frame { kind: FrameKind::Wal, body };
-        let answer =
-            timeout(IDLE_LIMIT, exchange(&mut stream, &self.address, &request)).await.map_err(late)??;
-        self.stream = Some(stream);
         Ok(answer)
     }
 }

@@ -64,7 +64,7 @@ fn feed(
     seen: &mut dyn FnMut(&WitnessStore, Lsn),
 ) {
     let source = WalSource::of_server(pgdata).unwrap();
-    for (timeline, text) in source.histories().unwrap() {
+    for (timeline, text) in source.histories(Timeline(0)).unwrap() {
         store.keep_history(timeline, &text).unwrap();
     }
     let (form, mut at) = (store.form(), from);
@@ -136,7 +136,7 @@ fn take(source: &WalSource, pgdata: &Path, to: &WalEnd, spoil: impl Fn(&mut WalC
     let ours = end_of(pgdata);
     let mut stage = StagedWal::begin(pgdata, ours.timeline, ours.end, RunAs::for_server().unwrap())?;
     let mut lineage = Lineage { ancestors: Vec::new(), timeline: to.timeline };
-    for (timeline, text) in source.histories()? {
+    for (timeline, text) in source.histories(Timeline(0))? {
         if timeline == to.timeline {
             lineage = history::parse(timeline, &text)?;
         }

@@ -52,10 +52,10 @@ impl WalSource {
         Ok(Self { dir: pgdata.join("pg_wal"), form: ControlFile::read(pgdata)?.form()? })
     }
 
-    /// The contents of all timeline history files in this directory, lowest timeline first.
-    pub fn histories(&self) -> Result<Vec<(Timeline, Vec<u8>)>> {
+    /// The contents of the history files from timeline `first` on, lowest timeline first.
+    pub fn histories(&self, first: Timeline) -> Result<Vec<(Timeline, Vec<u8>)>> {
         let mut all = Vec::new();
-        for timeline in history::list(&self.dir)? {
+        for timeline in history::list(&self.dir)?.into_iter().filter(|timeline| *timeline >= first) {
             all.extend(history::read(&self.dir, timeline)?.map(|text| (timeline, text)));
         }
         Ok(all)

@@ -1,5 +1,7 @@
 //! Transfers the staged files of a major upgrade or a restore in place. Like WAL, they go only to data members.
 
+use std::collections::VecDeque;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,6 +21,11 @@ const DATA: u8 = 0;
 /// A copy that may have taken hours outlasts a restart of the source's agent.
 const COPY_RETRIES_MAX: u32 = 60;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+/// How far a copy may fall behind its rate and still make up for it.
+const BURST: Duration = Duration::from_millis(500);
+/// The first and the largest number of chunks that are requested together from a file of unknown size.
+const BATCH_CHUNKS: (u64, u64) = (4, 64);
 
 #[derive(Serialize, Deserialize)]
 pub struct ChunkRequest {
@@ -47,8 +54,7 @@ pub async fn copy(
     peers: &Peers,
     local: &LocalServer,
     state: &ClusterState,
-
-    progress: impl Fn(Progress),
+    progress: impl Fn(Progress) + Sync,
 ) -> Result<()> {
     let staged = state.cutover.as_deref().and_then(|cutover| Some((cutover, cutover.base.clone()?)));
     let (cutover, base) = staged.ok_or_else(|| Error::Canceled("no data directory is staged".into()))?;
@@ -63,14 +69,14 @@ pub async fn copy(
     transfer.fetch(Path::new(MANIFEST)).await?;
     let same = workspace.clone();
     let files = off_loop(move || same.begin_copy()).await?;
-    let (total, mut done) = (files.iter().map(|(_, bytes)| bytes).sum::<u64>(), 0);
-    for (path, bytes) in files {
-        if transfer.fetch(&path).await? != bytes {
-            return Err(transfer.failure(format!("{} has changed", path.display())));
-        }
-        done += bytes;
+    let total: u64 = files.iter().map(|(_, bytes)| bytes).sum();
+    let report = |done: u64| {
         let detail = format!("{} of {} MB copied", done >> 20, total >> 20);
         progress(watched::progress("restore", u8::try_from(done * 100 / total.max(1)).ok(), &detail));
+    };
+    let mut all = files.into_iter().flat_map(|(path, bytes)| chunks(path, 0..bytes));
+    if transfer.fetch_chunks(&mut all, &report).await? != total {
+        return Err(transfer.failure("its files have changed"));
     }
     off_loop(move || workspace.finish_copy(&base)).await
 }
@@ -84,7 +90,22 @@ pub async fn fetch_catalogs(
 ) -> Result<()> {
     let mut transfer = Transfer::new(peers, state, from, workspace)?;
     transfer.fetch(Path::new(MANIFEST)).await?;
-    transfer.fetch(Path::new(CATALOGS)).await.map(drop)
+    transfer.fetch(Path::new(CATALOGS)).await
+}
+
+struct Chunk {
+    path: PathBuf,
+    offset: u64,
+    expected_bytes: u64,
+}
+
+/// The chunks of a part of a file. An empty file has one, which creates it.
+fn chunks(path: PathBuf, part: Range<u64>) -> impl Iterator<Item = Chunk> {
+    (part.start..part.end.max(1)).step_by(CHUNK_BYTES).map(move |offset| Chunk {
+        path: path.clone(),
+        offset,
+        expected_bytes: (part.end - offset).min(CHUNK_BYTES as u64),
+    })
 }
 
 struct Transfer {
@@ -109,33 +130,60 @@ impl Transfer {
         })
     }
 
-    /// Copies one file of the workspace, and returns its size.
-    async fn fetch(&mut self, path: &Path) -> Result<u64> {
-        let (cutover, mut offset) = (self.workspace.id(), 0);
-        let request = |offset| ChunkRequest { cutover, path: path.to_owned(), offset };
-        let (mut began, mut chunk) = (Instant::now(), self.ask(&request(0)).await?);
+    /// Copies a file of unknown size. Chunks beyond its end are empty.
+    async fn fetch(&mut self, path: &Path) -> Result<()> {
+        let mut offset = 0;
+        let mut count = BATCH_CHUNKS.0;
         loop {
-            let (workspace, path, bytes) = (self.workspace.clone(), path.to_owned(), chunk.len() as u64);
-            let written = off_loop(move || workspace.write_chunk(&path, offset, &chunk));
-            offset += bytes;
-            // The timer is too coarse for small files, whose round trips limit the rate anyway.
-            if let Some(ms @ 1..) = (bytes * 1000).checked_div(u64::from(self.rate_mb) << 20) {
-                sleep_until(began + Duration::from_millis(ms)).await;
+            let end = offset + count * CHUNK_BYTES as u64;
+            offset += self.fetch_chunks(&mut chunks(path.to_owned(), offset..end), &drop).await?;
+            if offset < end {
+                return Ok(());
             }
-            if bytes < CHUNK_BYTES as u64 {
-                return written.await.map(|()| offset);
-            }
-            began = Instant::now();
-            let next = request(offset);
-            let (written, asked) = tokio::join!(written, self.ask(&next));
-            chunk = written.and(asked)?;
+            count = (count * 2).min(BATCH_CHUNKS.1);
         }
     }
 
-    async fn ask(&mut self, request: &ChunkRequest) -> Result<Bytes> {
-        let (body, mut retries) = (Bytes::from(serde_json::to_vec(request).unwrap_or_default()), 0);
+    /// Returns the number of bytes received. The rate limits the requests, because the source drops a connection whose
+    /// answers are not read.
+    async fn fetch_chunks(
+        &mut self,
+        chunks: &mut (dyn Iterator<Item = Chunk> + Send),
+        progress: &(dyn Fn(u64) + Sync),
+    ) -> Result<u64> {
+        let mut requested = VecDeque::new();
+        let mut received = 0;
+        let mut due = Instant::now();
         loop {
-            match self.connection.ask(body.clone()).await {
+            if requested.is_empty() && due > Instant::now() {
+                sleep_until(due).await;
+            }
+            due += due.elapsed().saturating_sub(BURST);
+            while self.connection.has_room()
+                && due <= Instant::now()
+                && let Some(Chunk { path, offset, expected_bytes }) = chunks.next()
+            {
+                let request = ChunkRequest { cutover: self.workspace.id(), path, offset };
+                self.connection.queue(serde_json::to_vec(&request).unwrap_or_default().into());
+                requested.push_back(request);
+                let micros = (expected_bytes * 1_000_000).checked_div(u64::from(self.rate_mb) << 20);
+                due += Duration::from_micros(micros.unwrap_or(0));
+            }
+            let Some(ChunkRequest { path, offset, .. }) = requested.pop_front() else { return Ok(received) };
+            let bytes = self.receive().await?;
+            received += bytes.len() as u64;
+            if offset == 0 || !bytes.is_empty() {
+                let workspace = self.workspace.clone();
+                off_loop(move || workspace.write_chunk(&path, offset, &bytes)).await?;
+            }
+            progress(received);
+        }
+    }
+
+    async fn receive(&mut self) -> Result<Bytes> {
+        let mut retries = 0;
+        loop {
+            match self.connection.next_answer(ANSWER_LIMIT).await {
                 Ok(answer) if answer.last() == Some(&DATA) => return Ok(answer.slice(..answer.len() - 1)),
                 Ok(answer) => return Err(self.failure(String::from_utf8_lossy(&answer))),
                 Err(why) if retries == self.retries_max => return Err(self.failure(why)),
