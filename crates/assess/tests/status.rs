@@ -150,6 +150,7 @@ impl HealthyCluster {
             replay: end,
             reply_age_ms: 0,
             replay_lag_ms: 0,
+            replay_rate: 0,
         };
         let report = |name| {
             let leads = name == "n1";

@@ -422,6 +422,9 @@ pub struct StandbyProgress {
     pub reply_age_ms: u64,
     /// `replay_lag` in milliseconds.
     pub replay_lag_ms: u64,
+    /// The bytes per second that the standby has recently replayed, as the controller has measured them.
+    #[serde(default)]
+    pub replay_rate: u64,
 }
 
 /// The progress of a long-running action, for display.

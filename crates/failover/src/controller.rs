@@ -291,6 +291,7 @@ impl Controller {
                 let member_state = state.members.get(&self.local.node).map(|m| &m.state);
                 if member_state != self.state.members.get(&self.local.node).map(|m| &m.state) {
                     self.timers.member_state_since = now;
+                    self.timers.catch_up_target = None;
                 }
                 let step =
                     |state: &ClusterState| state.cutover_operation().map(|operation| operation.step_revision);

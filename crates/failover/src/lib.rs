@@ -53,6 +53,7 @@ pub mod vip;
 
 pub use controller::{Controller, ControllerEvent, Effects, STALL_LIMIT, pace};
 pub use decide::decide;
+pub use election::switchover::catch_up_limit_ms;
 pub use election::{fencing, suspicion};
 pub use operations::{forecast, incidents, plans, restart, shutdown};
 pub use replication::{rejoin, replay, sync_standbys};

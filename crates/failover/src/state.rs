@@ -13,9 +13,11 @@ mod snapshot;
 mod source;
 mod timers;
 mod view;
+mod wal_rate;
 
 pub use facts::{ActionOutcome, LocalState, SyncProof};
 pub use own_wal::OwnWal;
 pub use snapshot::{ALIVE_MS, ClusterSnapshot, REACHABLE_MS};
 pub use timers::{LATE_MAX, LeaseExpiry, SwitchoverProgress, Timers, UpstreamHealth};
 pub use view::{PeerReport, View};
+pub(crate) use wal_rate::{KEEP_UP_MS, bytes_in};

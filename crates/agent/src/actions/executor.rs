@@ -290,7 +290,12 @@ impl ActionContext {
             Some(cutover) if state.is_cutting_over() => Some(&cutover.plan.purpose),
             _ => None,
         };
-        let end = self.local.lifecycle.shut_down_for_handover(HAND_OVER_LIMIT, cutover).await?;
+        let catch_up_limit = Duration::from_millis(failover::catch_up_limit_ms(&state));
+        let end = self
+            .local
+            .lifecycle
+            .shut_down_for_handover(HAND_OVER_LIMIT, cutover, &successors(&state), catch_up_limit)
+            .await?;
         let restarts =
             cutover.is_some_and(Purpose::is_upgrade) && self.view.state().leadership.target.is_none();
         if let Some(sessions) = moving.filter(|_| restarts && end.is_some()) {
@@ -452,6 +457,17 @@ impl ActionContext {
         let requested = self.view.state().members.get(&self.view.me()).is_some_and(|m| m.reinit);
         let may_return = how == RebuildMethod::Clone && !requested;
         self.while_rebuilding(how, work, |why| may_return && precedes_replacement(why)).await
+    }
+}
+
+/// The standbys that need all WAL of the primary that is shutting down.
+fn successors(state: &ClusterState) -> Vec<MemberId> {
+    match (&state.leadership.target, &state.cutover) {
+        (Some(target), _) => target.to.iter().filter_map(|node| state.member_id(node)).collect(),
+        (None, Some(cutover)) if cutover.plan.purpose.is_upgrade() => {
+            cutover.plan.participants().cloned().collect()
+        }
+        (None, _) => Vec::new(),
     }
 }
 

@@ -413,6 +413,7 @@ fn report() -> Report {
         replay,
         reply_age_ms: 12,
         replay_lag_ms: 3,
+        replay_rate: 0,
     };
     let server = ServerReport {
         state: ServerState::Primary,

@@ -22,16 +22,22 @@ use crate::election::ballot::evidence;
 use crate::election::ranking::{Candidate, EXTENSIONS_LEVEL};
 use crate::election::volumes;
 use crate::state::retry::ActionKind;
-use crate::state::{SwitchoverProgress, View};
+use crate::state::{KEEP_UP_MS, SwitchoverProgress, View, bytes_in};
 use crate::verdict::{Decision, WaitReason};
 
 /// A switchover is canceled after this long without progress.
 const READY_LIMIT: Duration = Duration::from_secs(10);
-/// The target's replay lag must be below this before the old primary shuts down.
+/// A target with less replay lag is ready even if it has no rate of replay, as in an idle cluster.
 const READY_LAG_BYTES_MAX: u64 = 1024 * 1024;
 /// How long the switchover target has to take over after the old primary steps down. An ordinary election
 /// begins after that.
 pub(crate) const TAKE_OVER_LIMIT: Duration = Duration::from_millis(1500);
+
+/// How long the target may need to catch up once writes have stopped, in milliseconds.
+#[must_use]
+pub fn catch_up_limit_ms(state: &ClusterState) -> u64 {
+    state.settings.switchover_grace_ms.max(KEEP_UP_MS)
+}
 
 /// The requested switchover, once its time has come.
 #[must_use]
@@ -114,9 +120,10 @@ pub(crate) fn obstacle(view: &View<'_>, to: &NodeId) -> String {
     if id.as_ref().is_some_and(|id| volumes::is_disqualified(view, id)) {
         return alloc::format!("a volume of {to} had failed");
     }
+    let is_close = id.as_ref().is_some_and(|id| successors(view).can_catch_up(id));
     match id.map(|id| successors(view).lag_bytes(&id)) {
         None => alloc::format!("the agent of {to} was unreachable"),
-        Some(Some(lag)) if lag >= READY_LAG_BYTES_MAX => {
+        Some(Some(lag)) if !is_close => {
             alloc::format!("{to} did not catch up: its replay lag was {} MB", lag >> 20)
         }
         Some(Some(_)) => alloc::format!("{to} is being rebuilt or removed"),
@@ -207,6 +214,12 @@ impl<'a> Successors<'a> {
         self.row(member).filter(|p| p.streaming).map(|p| end.bytes_past(p.replay))
     }
 
+    /// Whether `member` would replay the remaining WAL within the allowed pause, at its recent rate.
+    pub fn can_catch_up(&self, member: &MemberId) -> bool {
+        let Some((row, lag)) = self.row(member).zip(self.lag_bytes(member)) else { return false };
+        lag < READY_LAG_BYTES_MAX.max(bytes_in(catch_up_limit_ms(self.state), row.replay_rate))
+    }
+
     /// The best target among the eligible synchronous standbys in `ready`: fewest missing extensions, then
     /// highest priority, then least lag.
     pub fn choose(
@@ -239,10 +252,7 @@ pub(crate) fn is_ready(view: &View<'_>, node: &NodeId) -> bool {
     let Some(id) = view.state.member_id(node) else { return false };
     let stays = view.state.member(&id).is_some_and(|m| m.is_data_voter() && !m.reinit);
     let heard = view.fresh(&id, view.timing().suspicion_ms).is_some();
-    stays
-        && heard
-        && !volumes::is_disqualified(view, &id)
-        && successors(view).lag_bytes(&id).is_some_and(|lag| lag < READY_LAG_BYTES_MAX)
+    stays && heard && !volumes::is_disqualified(view, &id) && successors(view).can_catch_up(&id)
 }
 
 /// Re-elects the old primary after a switchover to itself, which restarts its server. It keeps its

@@ -18,7 +18,7 @@ use cluster::state::Phase;
 use cluster::{Action, ClusterState, Durability, MemberId, NodeId, Time};
 
 use crate::election::switchover;
-use crate::replication::rejoin::CAUGHT_UP_BYTES_MAX;
+use crate::replication::rejoin::keeps_up;
 use crate::replication::upstream;
 use crate::state::View;
 use crate::verdict::{Decision, WaitReason};
@@ -46,7 +46,7 @@ pub fn standby_step(view: &View<'_>) -> Option<Decision> {
     }
     if server.postmaster_pid != old && !began_too_early(view, server) {
         let end = view.leader_leading()?.end;
-        let back = delayed || end.bytes_past(server.end) <= CAUGHT_UP_BYTES_MAX;
+        let back = delayed || keeps_up(end.bytes_past(server.end), view.me.rates.received.rate);
         return back.then(|| Decision::ask(Change::Restarted { member: me }));
     }
     let stands = matches!(record.state, MemberState::Voter | MemberState::Catchup);

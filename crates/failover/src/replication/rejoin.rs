@@ -17,12 +17,12 @@ use cluster::{Action, Lineage, MemberId, Term, Time, Timeline};
 
 use crate::replication::reclone::{self, RecloneStep};
 use crate::replication::{attach_order, pause, upstream};
-use crate::state::View;
 use crate::state::retry::{ActionKind, REWIND_TRIES_MAX, backoff};
+use crate::state::{KEEP_UP_MS, View, bytes_in};
 use crate::verdict::{Decision, WaitReason};
 
-/// A standby has caught up when it is past the switch point and lags by no more than this.
-pub(crate) const CAUGHT_UP_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// A standby that lags by no more than this keeps up, however slowly it advances.
+const CAUGHT_UP_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// The interval at which `Follow` is repeated for a server that does not stream.
 pub(crate) const FOLLOW_AGAIN: Duration = Duration::from_secs(3);
 /// A standby whose stream has just ended is left to reconnect by itself, since a failover may be about to begin.
@@ -369,13 +369,18 @@ fn caught_up(view: &View<'_>, server: &ServerReport) -> bool {
     // A member that was re-cloned while synchronous must regain everything that it ever acknowledged. It
     // therefore has to reach a position that the primary reported after the clone.
     let named = view.my_id().is_some_and(|me| view.state.is_in_rules(&me));
-    let leader = view.other_leader().and_then(|l| view.peers.get(&l.node));
-    let since = leader.is_some_and(|h| h.at > view.timers.member_state_since);
-    let lag_bytes_max = if named { 0 } else { CAUGHT_UP_BYTES_MAX };
     // A delayed standby replays late by design, so use its received position.
     let delayed = view.my_member().is_some_and(|m| m.tags.delay_s > 0);
-    let has = if delayed { server.end } else { server.replay };
-    switch.zip(end).is_some_and(|(switch, end)| {
-        has > switch && end.bytes_past(has) <= lag_bytes_max && (since || !named)
-    })
+    let rates = &view.me.rates;
+    let (has, rate) =
+        if delayed { (server.end, rates.received.rate) } else { (server.replay, rates.replayed.rate) };
+    if named && view.timers.catch_up_target.is_none_or(|target| has < target) {
+        return false;
+    }
+    switch.zip(end).is_some_and(|(switch, end)| has > switch && keeps_up(end.bytes_past(has), rate))
+}
+
+/// Whether a standby that advances at `rate`, in bytes per second, is close to the primary.
+pub(crate) fn keeps_up(lag_bytes: u64, rate: u64) -> bool {
+    lag_bytes <= CAUGHT_UP_BYTES_MAX.max(bytes_in(KEEP_UP_MS, rate))
 }

@@ -14,9 +14,9 @@ use cluster::{Action, ActiveRule, Durability, Lsn, MemberId, NodeId, SyncRule};
 
 use crate::lease;
 use crate::replication::isolation;
-use crate::state::{SyncProof, View};
+use crate::state::{KEEP_UP_MS, SyncProof, View, bytes_in};
 
-/// A standby with this much lag does not become synchronous.
+/// A standby with less lag can become synchronous, however slowly it advances.
 const GROW_LAG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// A standby that has not replied for this long does not become synchronous.
@@ -270,7 +270,8 @@ fn may_become_synchronous(view: &View<'_>, member: &MemberId) -> bool {
     let end = view.me.leading.as_ref().map_or(Lsn::ZERO, |l| l.end);
     let report = view.fresh(member, view.timing().shrink_ms);
     let close = progress(view, member).is_some_and(|p| {
-        p.streaming && p.reply_age_ms < GROW_REPLY_AGE_MS_MAX && end.bytes_past(p.flush) < GROW_LAG_BYTES_MAX
+        let lag_max = GROW_LAG_BYTES_MAX.max(bytes_in(KEEP_UP_MS, p.replay_rate));
+        p.streaming && p.reply_age_ms < GROW_REPLY_AGE_MS_MAX && end.bytes_past(p.flush) < lag_max
     });
     // The standby must have recorded on disk that it follows this term's primary. Otherwise it could be
     // rebuilt while it holds acknowledged commits.

@@ -19,6 +19,7 @@ use crate::state::progress::ProgressEstimate;
 use crate::state::repair::Repair;
 use crate::state::retry::{ActionError, ActionFailures, ActionKind, kind_of};
 use crate::state::source::SourceTracking;
+use crate::state::wal_rate::WalRates;
 
 #[derive(Clone, Debug)]
 pub struct LocalState {
@@ -101,6 +102,7 @@ pub struct LocalState {
     /// The progress of the running action.
     pub progress: Option<Progress>,
     pub estimate: ProgressEstimate,
+    pub rates: WalRates,
     pub cutover: CutoverProgress,
 }
 
@@ -171,6 +173,7 @@ impl LocalState {
             failures: BTreeMap::new(),
             progress: None,
             estimate: ProgressEstimate::default(),
+            rates: WalRates::default(),
             cutover: CutoverProgress::default(),
         }
     }
@@ -203,8 +206,9 @@ impl LocalState {
         now: Time,
         term: Term,
         server: ServerReport,
-        leading: Option<LeaderReport>,
+        mut leading: Option<LeaderReport>,
     ) {
+        self.rates.observe(now, &server, leading.as_mut());
         let recovers = matches!(server.state, ServerState::Standby | ServerState::Starting);
         let idle = recovers && server.streaming != Some(term);
         // A server that is paused, or is replaying local or archived WAL, does not count as failing to

@@ -6,7 +6,7 @@ use core::time::Duration;
 use cluster::mutant::{Mutant, on};
 use cluster::report::Report;
 use cluster::state::Phase;
-use cluster::{ClusterState, Durability, NodeId, Term, Time};
+use cluster::{ClusterState, Durability, Lsn, NodeId, Term, Time};
 
 use crate::state::packet_loss::PacketLossDetector;
 
@@ -52,6 +52,8 @@ pub struct Timers {
     pub isolated: Term,
     /// When this agent first saw its current `MemberState`.
     pub member_state_since: Time,
+    /// The first WAL position that the current primary has reported since then.
+    pub catch_up_target: Option<Lsn>,
     /// When this primary was last in contact with as many synchronous standbys as its newest `SyncRule`
     /// requires.
     pub grants_at: Time,
@@ -85,6 +87,7 @@ impl Timers {
             self.seen = seen;
             self.phase_since = now;
             self.leader_heard_us = now;
+            self.catch_up_target = None;
             self.one_way_reports = 0;
             self.missing_since = None;
             self.resigned_since = None;
@@ -105,6 +108,13 @@ impl Timers {
         if report.server.as_ref().is_some_and(|server| server.work.is_some()) && !on(Mutant::RecoveryDeadline)
         {
             self.leader_advanced_at = now;
+        }
+        if let Some(leading) = &report.leading
+            && leading.term == self.seen.0
+            && leading.end > Lsn::ZERO
+            && now > self.member_state_since
+        {
+            self.catch_up_target.get_or_insert(leading.end);
         }
         let age = report.hears.get(me).copied();
         if age.is_some_and(|age| age < suspicion_ms) {

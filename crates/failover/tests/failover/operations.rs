@@ -40,6 +40,7 @@ impl OperationsFixture {
             replay: Lsn::ZERO,
             reply_age_ms: 0,
             replay_lag_ms: 0,
+            replay_rate: 0,
         };
         let (standby, streaming) = (ServerState::Standby, Some(state.leadership.term));
         let report = |name| {
@@ -245,4 +246,25 @@ fn incident_is_refused_if_repeated_or_below_its_compatibility_level() {
     assert!(cluster.state.apply(&again).is_err() && old.apply(&again).is_ok());
     old.level = INCIDENT_LEVEL - 1;
     assert!(old.apply(&again).is_err());
+}
+
+#[test]
+fn switchover_forecast_judges_lag_by_the_time_to_replay_it() {
+    for (lag_mb, rate_mb, lag_ms, grace_ms, is_accepted) in [
+        (160, 200, 800, 1000, true),
+        (160, 0, 0, 1000, false),
+        (6, 0, 0, 1000, true),
+        (6, 2, 3000, 1000, false),
+        (6, 2, 3000, 5000, true),
+    ] {
+        let mut fixture = OperationsFixture::new();
+        fixture.state.settings.switchover_grace_ms = grace_ms;
+        let leading = fixture.report("n1").leading.as_mut().expect("n1 is the primary");
+        leading.end = Lsn(lag_mb << 20);
+        leading.standbys[0].replay_rate = rate_mb << 20;
+        leading.standbys[0].replay_lag_ms = lag_ms;
+        let snapshot = ClusterSnapshot { state: &fixture.state, reports: &fixture.reports };
+        let forecast = failover::forecast::switchover(snapshot, &node("n1"), Some(&node("n2")));
+        assert_eq!(forecast.is_ok(), is_accepted, "{lag_mb} MB at {rate_mb} MB/s: {forecast:?}");
+    }
 }

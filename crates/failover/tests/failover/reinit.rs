@@ -37,6 +37,7 @@ fn foreseen(state: &ClusterState, streaming: &[&str]) -> Result<ReinitImpact, Fo
         replay: Lsn(9),
         reply_age_ms: 20,
         replay_lag_ms: 0,
+        replay_rate: 0,
     };
     let standbys = streaming.iter().map(row).collect();
     let leading = LeaderReport { term: Term(1), writable: true, standbys, ..LeaderReport::default() };

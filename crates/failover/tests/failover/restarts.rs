@@ -27,6 +27,7 @@ fn restart_fixture(asked: &[&str]) -> Fixture {
         replay: Default::default(),
         reply_age_ms: 0,
         replay_lag_ms: 0,
+        replay_rate: 0,
     };
     fixture.me.leading =
         Some(LeaderReport { standbys: vec![streams("n2"), streams("n3")], ..LeaderReport::default() });

@@ -1,5 +1,6 @@
 //! Tells whether a fast shutdown of the server has stalled.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -9,12 +10,15 @@ use crate::tree;
 /// The interval between searches for a process that blocks the shutdown.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Watches a fast shutdown, whose checkpoint grows with `shared_buffers`.
+/// Watches a fast shutdown, whose checkpoint grows with `shared_buffers`, as does the time that sessions take to exit.
 #[derive(Debug)]
 pub struct ShutdownWatch {
     checkpointer: Activity,
     limit: Duration,
+    began: Instant,
     next_search: Instant,
+    /// The processes of the first search that have not exited. Later ones only refuse new connections.
+    remaining: Option<BTreeSet<i32>>,
     /// The PID and title of each process in the last search. A title includes the awaited LSN.
     titles: Vec<(i32, String)>,
 }
@@ -24,7 +28,9 @@ impl ShutdownWatch {
     pub fn new(limit: Duration) -> Self {
         Self {
             titles: Vec::new(),
-            next_search: Instant::now() + limit.saturating_sub(SEARCH_INTERVAL),
+            began: Instant::now(),
+            next_search: Instant::now() + SEARCH_INTERVAL / 2,
+            remaining: None,
             checkpointer: Activity::of(Worker::Checkpointer),
             limit,
         }
@@ -39,14 +45,24 @@ impl ShutdownWatch {
         let is_idle = self.checkpointer.idle_time(pgdata) >= self.limit;
         if is_idle || Instant::now() >= self.next_search {
             self.next_search = Instant::now() + SEARCH_INTERVAL;
-            let titles = tree::pids(pgdata).into_iter().filter_map(|pid| Some((pid, title(pid)?))).collect();
+            let pids: BTreeSet<i32> = tree::pids(pgdata).into_iter().collect();
+            let remaining = self.remaining.get_or_insert_with(|| pids.clone());
+            let has_shrunk = !remaining.is_subset(&pids);
+            remaining.retain(|pid| pids.contains(pid));
+            let titles = pids.into_iter().filter_map(|pid| Some((pid, title(pid)?))).collect();
             let before = std::mem::replace(&mut self.titles, titles);
             let mut unchanged = self.titles.iter().filter(|process| before.contains(process));
-            if let Some(name) = unchanged.find_map(|(_, title)| commit_waiter(title)) {
+            if self.began.elapsed() >= self.limit
+                && let Some(name) = unchanged.find_map(|(_, title)| commit_waiter(title))
+            {
                 return Some(format!("'{name}' is waiting for a synchronous standby"));
             }
+            if has_shrunk {
+                self.checkpointer.note_progress();
+                return None;
+            }
         }
-        is_idle.then(|| "the checkpointer makes no progress".to_string())
+        is_idle.then(|| "no process exits, and the checkpointer makes no progress".to_string())
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use cluster::epoch::Purpose;
 use cluster::report::{Progress, ServerReport};
-use cluster::{Lineage, Lsn};
+use cluster::{Lineage, Lsn, MemberId};
 use guard::activity::shutdown::ShutdownWatch;
 use guard::activity::{Activity, Worker};
 use guard::protocol::StartRequest;
@@ -25,7 +25,7 @@ use crate::config::{ServerConfig, Upstream, upstream};
 use crate::error::{Error, Result};
 use crate::instance::{FailureTracker, Frozen, Instance, LastSeen, POLL, WalScanner, poll_since};
 use crate::layout::{NodeDir, TRIGGER_FILE, remove_empty_lost_and_found};
-use crate::replication::consumers::{CONFIRMATION_LIMIT, LogicalSenders, is_walsender};
+use crate::replication::consumers::{CONFIRMATION_LIMIT, Walsenders, is_walsender};
 use crate::replication::slot_copies::SlotCopies;
 use crate::replication::sync_standbys::SyncStandbys;
 use crate::settings::ConfigManager;
@@ -278,20 +278,33 @@ impl Lifecycle {
     /// Performs the fast shutdown of a switchover or a cutover. Watches the control file, because the postmaster also
     /// waits for the archiver and the logger. Returns `None` if the shutdown checkpoint stalled for
     /// `stall_limit` and the server was killed.
+    ///
+    /// The `successors` get `catch_up_limit` longer than other standbys to receive the last WAL.
     pub async fn shut_down_for_handover(
         &self,
         stall_limit: Duration,
         cutover: Option<&Purpose>,
+        successors: &[MemberId],
+        catch_up_limit: Duration,
     ) -> Result<Option<WalPosition>> {
         let is_upgrade = cutover.is_some_and(Purpose::is_upgrade);
-        let mut logical = LogicalSenders::default();
-        if cutover.is_some() {
-            logical = LogicalSenders::find(&self.pg).await?;
-        }
+        let senders = match cutover {
+            Some(_) => Walsenders::find(&self.pg, successors).await?,
+            // A switchover must also get away from a server that no longer answers.
+            None => match tokio::time::timeout(SENT_LIMIT, Walsenders::find(&self.pg, successors)).await {
+                Ok(Ok(senders)) => senders,
+                Ok(Err(_)) | Err(_) => Walsenders::default(),
+            },
+        };
         self.pg.site.guard.signal(SIGINT).await?;
         let _refusal = self.pg.refuse_logins();
-        // A restore discards the changes that the consumers have yet to confirm.
-        logical.end_after(if is_upgrade { CONFIRMATION_LIMIT } else { Duration::ZERO }).await;
+        let patience = match cutover {
+            Some(Purpose::Upgrade(_)) => CONFIRMATION_LIMIT,
+            // A restore discards the changes that the consumers have yet to confirm.
+            Some(Purpose::Restore(_)) => Duration::ZERO,
+            None => stall_limit,
+        };
+        senders.end_logical_after(patience).await;
         let (pgdata, mut watch) = (self.pg.site.dir.pgdata(), ShutdownWatch::new(stall_limit));
         let (began, walsenders, mut clean) = (Instant::now(), self.pg.processes_titled("walsender"), None);
         while clean.is_none() && !has_stalled(&mut watch, &pgdata) {
@@ -303,6 +316,12 @@ impl Lifecycle {
         // standby has flushed it (`WalSndDone` in walsender.c).
         let (sent, limit) = (Instant::now(), if is_upgrade { UPGRADE_SENT_LIMIT } else { SENT_LIMIT });
         while sent.elapsed() < limit && walsenders.iter().any(is_walsender) {
+            poll_since(sent).await;
+        }
+        while clean.is_some()
+            && sent.elapsed() < limit + catch_up_limit
+            && senders.of_successors.iter().any(is_walsender)
+        {
             poll_since(sent).await;
         }
         self.fence().await?;

@@ -513,6 +513,7 @@ fn progress(row: &SimpleQueryRow) -> Option<StandbyProgress> {
         replay: lsn("replay_lsn"),
         reply_age_ms: read(row, "reply_age").unwrap_or(0),
         replay_lag_ms: read(row, "replay_lag").unwrap_or(0),
+        replay_rate: 0,
         member,
     })
 }

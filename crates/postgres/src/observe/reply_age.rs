@@ -47,6 +47,7 @@ mod tests {
                 replay: Lsn(confirmed),
                 reply_age_ms: 0,
                 replay_lag_ms: 0,
+                replay_rate: 0,
             }];
             replies.estimate(&mut standbys, began + Duration::from_millis(ms));
             assert_eq!(standbys[0].reply_age_ms, age, "at {ms} ms");

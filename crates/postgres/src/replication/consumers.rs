@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use cluster::MemberId;
 use guard::activity::title;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -9,6 +10,7 @@ use tokio::time::sleep;
 
 use crate::error::Result;
 use crate::instance::{Instance, poll_since};
+use crate::sql::{read, text};
 
 /// How long a consumer may take to confirm a change. By default, `pg_recvlogical` flushes and reports every 10 s.
 pub const CONFIRMATION_LIMIT: Duration = Duration::from_secs(25);
@@ -51,34 +53,41 @@ pub async fn measure(pg: &Instance) -> Result<Confirmations> {
     Ok(found)
 }
 
-/// The walsenders of the logical slots.
+/// The walsenders that a planned shutdown must attend to.
 #[derive(Default)]
-pub(crate) struct LogicalSenders {
+pub(crate) struct Walsenders {
+    logical: Vec<i32>,
+    /// The logical ones whose slots are not temporary.
     persistent: Vec<i32>,
-    all: Vec<i32>,
+    /// Those of the standbys that take over.
+    pub of_successors: Vec<i32>,
 }
 
-impl LogicalSenders {
-    pub async fn find(pg: &Instance) -> Result<Self> {
-        let query = "SELECT active_pid, temporary FROM pg_replication_slots WHERE slot_type = 'logical'";
+impl Walsenders {
+    pub async fn find(pg: &Instance, successors: &[MemberId]) -> Result<Self> {
+        let query = "SELECT active_pid, temporary, slot_type, slot_name FROM pg_replication_slots";
         let mut senders = Self::default();
-        for row in pg.shared_sql().await?.rows("list its logical slots", query).await? {
-            let Some(pid) = crate::sql::read(&row, "active_pid") else { continue };
-            senders.all.push(pid);
-            if crate::sql::text(&row, "temporary") == Some("f") {
-                senders.persistent.push(pid);
+        for row in pg.shared_sql().await?.rows("list its slots", query).await? {
+            let Some(pid) = read(&row, "active_pid") else { continue };
+            if text(&row, "slot_type") == Some("logical") {
+                senders.logical.push(pid);
+                if text(&row, "temporary") == Some("f") {
+                    senders.persistent.push(pid);
+                }
+            } else if successors.iter().any(|member| text(&row, "slot_name") == Some(&member.slot_name())) {
+                senders.of_successors.push(pid);
             }
         }
         Ok(senders)
     }
 
-    /// Ends those that are left after `patience`, so that the shutdown can write its checkpoint.
-    pub async fn end_after(&self, patience: Duration) {
+    /// Ends the logical ones that are left after `patience`, so that the shutdown can write its checkpoint.
+    pub async fn end_logical_after(&self, patience: Duration) {
         let began = Instant::now();
         while began.elapsed() < patience && self.persistent.iter().any(is_walsender) {
             poll_since(began).await;
         }
-        for pid in self.all.iter().copied().filter(is_walsender) {
+        for pid in self.logical.iter().copied().filter(is_walsender) {
             tracing::warn!(pid, "disconnecting a logical replication client that delays the shutdown");
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
         }

@@ -437,6 +437,7 @@ impl World {
                 replay: flush,
                 reply_age_ms: self.now.saturating_sub(stream.replied_at) / 1000,
                 replay_lag_ms: 0,
+                replay_rate: 0,
             })
         };
         let standbys = s.senders.iter().filter_map(row).collect();

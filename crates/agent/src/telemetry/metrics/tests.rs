@@ -79,6 +79,7 @@ fn snapshot() -> Snapshot {
         replay: Lsn(100),
         reply_age_ms: 10,
         replay_lag_ms: 0,
+        replay_rate: 0,
     };
     let standbys = vec![row(id("n3"))];
     let archiving = Some(Box::new(ArchiveReport { last_ms: Some(1_000), ..ArchiveReport::default() }));

@@ -8,11 +8,10 @@ use cluster::report::ServerReport;
 use cluster::state::Phase;
 use cluster::{CommandRefusal, MemberId, NodeId};
 
-use crate::election::switchover::Successors;
+use crate::election::switchover::{Successors, catch_up_limit_ms};
 use crate::state::ClusterSnapshot;
 
-/// The replay lag at which a standby is refused as a switchover target. The primary applies a stricter limit
-/// before it shuts down, but the standby has time to catch up until then.
+/// A standby is expected to replay a burst of up to this size while the primary waits for it.
 pub(crate) const LAG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// The target of a switchover requested now, or why there is none.
@@ -71,5 +70,11 @@ fn unready(snapshot: ClusterSnapshot<'_>, successors: &Successors<'_>, member: &
     let Some(lag) = successors.lag_bytes(member) else {
         return Some(alloc::format!("{node} is not streaming from the primary"));
     };
-    (lag >= LAG_BYTES_MAX).then(|| alloc::format!("{node} lags by {} MB", lag >> 20))
+    let limit_ms = catch_up_limit_ms(snapshot.state);
+    let is_burst =
+        lag < LAG_BYTES_MAX && successors.row(member).is_some_and(|row| row.replay_lag_ms < limit_ms);
+    if is_burst || successors.can_catch_up(member) {
+        return None;
+    }
+    Some(alloc::format!("{node} lags by {} MB, more than it replays in {limit_ms} ms", lag >> 20))
 }
