@@ -9,6 +9,7 @@ pub(crate) mod backlog;
 pub(crate) mod calls;
 pub(crate) mod epoch;
 mod jobs;
+mod long_listing;
 mod periodic;
 mod proposal;
 pub(crate) mod restore_plan;

@@ -22,6 +22,10 @@ pub use connect::{TlsTrust, is_loopback};
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 /// Timeout for a request that may have to wait for the backup repository, or for other slow work.
 pub const REPOSITORY_ANSWER_LIMIT: Duration = Duration::from_secs(75);
+/// The error code of a request that has listed a part of a large archive, and continues when it is repeated.
+const STILL_LISTING: &str = "TAN1047";
+/// That allows about four hours.
+const LISTING_REQUESTS_MAX: usize = 250;
 /// Timeout for connecting, including the TLS handshake.
 pub const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 /// How long `Client::best` waits for each further response once it has one.
@@ -172,6 +176,16 @@ impl Client {
     /// A mutating request must not run twice, so it goes to the next agent only if the previous one certainly
     /// did not receive it or is no longer a member. Otherwise the error is [`ClientError::Unknown`].
     pub async fn call<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, ClientError> {
+        for _ in 1..LISTING_REQUESTS_MAX {
+            match self.call_once(&call).await {
+                Err(ClientError::Refused(problem)) if problem.code == STILL_LISTING => {}
+                answer => return answer,
+            }
+        }
+        self.call_once(&call).await
+    }
+
+    async fn call_once<T: DeserializeOwned>(&self, call: &Call<T>) -> Result<T, ClientError> {
         let mutates = call.method != "GET";
         let endpoint = Endpoint::find(call.method, call.target.split('?').next().unwrap_or_default());
         let limit = if endpoint.is_some_and(|e| e.is_slow) { REPOSITORY_ANSWER_LIMIT } else { ANSWER_LIMIT };
@@ -185,7 +199,7 @@ impl Client {
                     continue;
                 }
             };
-            match timeout(limit, self.exchange(&agent, socket, &call)).await {
+            match timeout(limit, self.exchange(&agent, socket, call)).await {
                 Ok(Ok((MISDIRECTED, answer))) => cause = read::<T>(url, MISDIRECTED, &answer).err(),
                 Ok(Ok((status, answer))) => return read(url, status, &answer),
                 Ok(Err(why)) if why.is::<http::Error>() => {

@@ -17,7 +17,8 @@ pub use secrets::key_fingerprint;
 /// Tanist's default pgBackRest options.
 ///
 /// - `expire-auto` is off, because pgBackRest would count abandoned and damaged backups.
-/// - `resume` is off, because another member may have begun the backup.
+/// - `resume` is off, because another member may still be writing the backup. The agent enables it when that is
+///   ruled out. With a low `manifest-save-threshold`, pgBackRest records its progress after every percent.
 /// - `archive-timeout` allows an archiver to be hours behind. The agent ends the backup if the archiver
 ///   fails.
 /// - `io-timeout` is short, so that pgBackRest stops retrying and reports the cause before Tanist times out.
@@ -32,6 +33,7 @@ compress-type=zst
 repo1-bundle=y
 expire-auto=n
 resume=n
+manifest-save-threshold=16MB
 start-fast=y
 archive-timeout=21600
 exclude=lost+found

@@ -31,6 +31,7 @@ pub use catalog::{Scope, Tablespace};
 pub use config::key_fingerprint;
 pub use error::{Error, Result};
 pub use in_place::{InPlace, require_room_beside};
-pub use pgbackrest::{Pgbackrest, Report, WARNING};
+pub use pgbackrest::{ListedDirectories, Pgbackrest, Report, WARNING};
 pub use recovery::{Purpose, Reached, Recovery};
+pub use take::Interrupted;
 pub use verify::{remove_scratch, write_marker};

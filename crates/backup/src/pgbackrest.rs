@@ -1,10 +1,13 @@
 //! The command lines of pgBackRest, and how its commands are run.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::report::Progress;
+use failover::backup::SegmentRange;
 use guard::tree;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -20,8 +23,13 @@ use crate::process::{self, REQUEST_LIMIT, TRANSFER_LIMIT};
 const VERSION_MIN: (u32, u32) = (2, 41);
 const ERROR_BYTES_MAX: usize = 2000;
 /// pgBackRest warns of these although it handles them, for example after every failover.
-const ROUTINE_WARNINGS: [&str; 4] =
-    ["enabling delta checksum", "cannot be resumed", "cannot alter", "in backup manifest mapped to"];
+const ROUTINE_WARNINGS: [&str; 5] = [
+    "resumable backup",
+    "enabling delta checksum",
+    "cannot be resumed",
+    "cannot alter",
+    "in backup manifest mapped to",
+];
 
 /// The kind of a progress report that carries a warning.
 pub const WARNING: &str = "warning";
@@ -29,8 +37,20 @@ pub const WARNING: &str = "warning";
 /// Receives the progress of a long operation.
 pub type Report<'a> = &'a (dyn Fn(Progress) + Sync);
 
+/// The directories that a listing has read, by path. Another listing can continue from them. The newest directories,
+/// which still change, are never among them.
+#[derive(Clone, Debug, Default)]
+pub struct ListedDirectories(pub(crate) Arc<Mutex<BTreeMap<String, Vec<SegmentRange>>>>);
+
+impl ListedDirectories {
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.0.lock().len()
+    }
+}
+
 /// pgBackRest on this host, for one stanza. Call [`Self::configure`] before using the repository.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Pgbackrest {
     pub program: PathBuf,
     /// A private directory for the configuration and the locks.
@@ -41,6 +61,8 @@ pub struct Pgbackrest {
     pub run_as: RunAs,
     /// The output of `pgbackrest info` that [`Self::pin_info`] has stored.
     pub pinned_info: Option<String>,
+    /// If set, listings of the archive use and extend it.
+    pub listed: Option<ListedDirectories>,
 }
 
 impl Pgbackrest {
@@ -56,6 +78,7 @@ impl Pgbackrest {
             stanza: stanza.into(),
             run_as,
             pinned_info: None,
+            listed: None,
         }
     }
 

@@ -20,6 +20,14 @@ const HISTORIES_MAX: usize = 16;
 const UPLOADS_MAX: usize = 4;
 const FAILURES_MAX: usize = 16;
 
+/// What a backup does with the files of an interrupted one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Interrupted {
+    Discard,
+    /// Keeps the files whose checksums still match. Nothing else may be writing to that backup.
+    Resume,
+}
+
 impl Pgbackrest {
     /// Creates the stanza, or upgrades it after a major upgrade, and archives the history files that predate
     /// archiving. `archive_command` fails until the primary has done this. May be repeated. If the cluster
@@ -59,6 +67,7 @@ impl Pgbackrest {
         port: u16,
         step: BackupStep<'_>,
         run: u64,
+        interrupted: Interrupted,
         report: Report<'_>,
     ) -> Result<()> {
         const LINE_BREAK: &str = "SELECT coalesce(min(name), '') FROM (SELECT datname::text FROM pg_database \
@@ -83,6 +92,10 @@ impl Pgbackrest {
             format!("--pg1-port={port}"),
             format!("--pg1-user={user}"),
         ]);
+        if interrupted == Interrupted::Resume {
+            // The modification times on another member say nothing about the contents.
+            command.args(["--resume", "--delta"]);
+        }
         copy("backup", command, report).await
     }
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use backup::{Error, Pgbackrest, Purpose, Recovery, Scope};
+use backup::{Error, Interrupted, Pgbackrest, Purpose, Recovery, Scope};
 use cluster::backup::{BackupSettings, Marker, Repository};
 use failover::backup::{BackupStep, PlanError, RestorePlan, Target};
 use os::{RunAs, durable};
@@ -148,7 +148,9 @@ async fn backups_restore_to_each_kind_of_target_and_bad_input_is_refused() {
     interrupted_stanza_creation_is_completed(&source).await;
     source.run("pg_ctl", &["start", "-Dpgdata", "-lserver.log"]);
     source.sql("CREATE TABLE t (id int PRIMARY KEY)");
-    sendable(source.tool.backup(&source.node, PORT, BackupStep::Full, 7, &drop)).await.unwrap();
+    sendable(source.tool.backup(&source.node, PORT, BackupStep::Full, 7, Interrupted::Discard, &drop))
+        .await
+        .unwrap();
     targets(&source).await;
     restore_tests(&source).await;
 }
@@ -195,7 +197,7 @@ async fn bad_repositories(source: &Source) {
     tool.prepare(&pgdata, true).await.unwrap();
     assert!(matches!(other.check(repository, &pgdata).await, Err(Error::OtherCluster(_))));
     other.choose_stanza(None).await.unwrap();
-    assert_eq!(&other, tool);
+    assert_eq!(other.command_line(), tool.command_line());
 }
 
 async fn interrupted_stanza_creation_is_completed(source: &Source) {
@@ -296,7 +298,7 @@ async fn restore_tests(source: &Source) {
 
     // A library that is not installed must not prevent a restore.
     source.sql("ALTER SYSTEM SET shared_preload_libraries = absent");
-    source.tool.backup(&source.node, PORT, BackupStep::Full, 8, &drop).await.unwrap();
+    source.tool.backup(&source.node, PORT, BackupStep::Full, 8, Interrupted::Discard, &drop).await.unwrap();
     let catalog = source.tool.catalog(Scope::All).await.unwrap();
     let coverage = catalog.coverage(&catalog.lineage(None));
     let expiry = coverage.expiry(&BackupSettings { keep_full: 1, ..BackupSettings::default() }, None, 0);

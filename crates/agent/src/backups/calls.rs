@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use api::backups::{BackupList, RestoreBody};
-use backup::Scope;
+use backup::{Pgbackrest, Scope};
 use cluster::CodedError;
 use cluster::NodeId;
 use cluster::backup::{BackupSettings, Job, Repository};
@@ -19,8 +19,8 @@ use tokio::time::timeout;
 
 use super::proposal::check;
 use super::restore_plan::{RestoreProposal, lack_of_room, propose};
-use super::service::{BackupError, BackupResult, BackupService, primary_lineage, runtime, timed_out};
-use super::{retention, way_back};
+use super::service::{BackupError, BackupResult, BackupService, primary_lineage, runtime};
+use super::{long_listing, retention, way_back};
 use crate::base::random::random_number;
 use crate::rpc::{BackupCall, CallResult, CheckStep, PeerCall, call_agent_within, to_answer};
 
@@ -150,15 +150,15 @@ pub(crate) async fn answer(service: Arc<BackupService>, call: BackupCall) -> Cal
                 to_answer(retention::set_hold(&service, &label, is_held).await.map_err(|why| why.to_string()))
             }
             BackupCall::PlanRestore(body) => {
-                let planned = timeout(limit, Box::pin(propose(&service, &body)))
-                    .await
-                    .unwrap_or_else(|_| Err(timed_out(limit)));
+                let planned =
+                    long_listing::within(&service, limit, |pgbackrest| propose(&service, pgbackrest, &body))
+                        .await;
                 to_answer(planned.map_err(|why| why.to_string()))
             }
             BackupCall::CheckRoom { bytes } => to_answer(lack_of_room(&service, bytes)),
             BackupCall::List => {
                 let listed =
-                    timeout(limit, read_list(&service)).await.unwrap_or_else(|_| Err(timed_out(limit)));
+                    long_listing::within(&service, limit, |pgbackrest| read_list(&service, pgbackrest)).await;
                 to_answer(listed.map_err(|why| why.to_string()))
             }
             BackupCall::Check { settings, token, step } => {
@@ -220,11 +220,10 @@ async fn ask_all(service: &Arc<BackupService>, nodes: &[NodeId], call: BackupCal
     asked.join_all().await.into_iter().collect()
 }
 
-async fn read_list(service: &BackupService) -> BackupResult<BackupList> {
+async fn read_list(service: &BackupService, pgbackrest: Pgbackrest) -> BackupResult<BackupList> {
     let _turn = service.listing.lock().await;
     let state = service.store.state();
     let repository = state.settings.backup.repository().ok_or(BackupError::Off)?;
-    let pgbackrest = service.configured().await?;
     pgbackrest.check_version().await?;
     let lineage = primary_lineage(&service.shared.snapshot());
     let mut catalog = match &lineage {

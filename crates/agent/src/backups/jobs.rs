@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::times::millis;
-use backup::{Report, Scope, WARNING};
+use backup::{Interrupted, Report, Scope, WARNING};
 use cluster::ClusterState;
 use cluster::backup::{BackupChange, Details, EXTENDED_LEVEL, Job, Marker, Run, Success};
 use cluster::report::Progress;
@@ -172,7 +172,11 @@ async fn take_backup(
     let (taken, at_ms, duration_ms) = if let BackupStep::Record(done) = step {
         (done.clone(), done.stopped_ms, done.stopped_ms.saturating_sub(done.started_ms))
     } else {
-        pgbackrest.backup(&local.site().dir, local.pg.config().port, step, run.id, report).await?;
+        let may_resume = service.scheduler(&service.shared.aged()).may_resume(run);
+        let interrupted = if may_resume { Interrupted::Resume } else { Interrupted::Discard };
+        pgbackrest
+            .backup(&local.site().dir, local.pg.config().port, step, run.id, interrupted, report)
+            .await?;
         let coverage = service.coverage(&pgbackrest, Scope::All).await?;
         let taken = coverage.complete().rfind(|backup| backup.run == Some(run.id));
         let taken =

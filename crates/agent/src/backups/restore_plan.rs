@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api::backups::RestoreBody;
-use backup::Scope;
+use backup::{Pgbackrest, Scope};
 use cluster::epoch::{Epoch, RestorePlan};
 use cluster::{ClusterState, Timeline};
 use failover::backup::{PlanError, SearchScope, Target, Timestamp, UNDO_HOURS, abandoned_by, last_restore};
@@ -45,7 +45,11 @@ pub(crate) fn parse_target(target: &str) -> Result<Target, PlanError> {
 }
 
 /// Archives the current WAL first, so that the restore depends only on the repository.
-pub(super) async fn propose(service: &BackupService, body: &RestoreBody) -> BackupResult<RestoreProposal> {
+pub(super) async fn propose(
+    service: &BackupService,
+    pgbackrest: Pgbackrest,
+    body: &RestoreBody,
+) -> BackupResult<RestoreProposal> {
     let (state, timeline) = (service.store.state(), body.timeline.map(Timeline));
     let target = body.to.as_deref().map_or(Ok(Target::Latest), parse_target)?;
     let abandoned = match body.to {
@@ -55,7 +59,6 @@ pub(super) async fn propose(service: &BackupService, body: &RestoreBody) -> Back
     let marker = service.archive_now().await?;
     let current = primary_lineage(&service.shared.snapshot()).filter(|own| own.timeline == marker.timeline);
     let current = current.ok_or(BackupError::Incomplete("the primary has changed"))?;
-    let pgbackrest = service.configured().await?;
     let mut catalog = pgbackrest.catalog(Scope::All).await?;
     let mut settled = catalog.clone();
     settled.ignore_pending(&current, marker.lsn);

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use backup::{Pgbackrest, Scope};
+use backup::{ListedDirectories, Pgbackrest, Scope};
 use cluster::backup::{BackupChange, Job, Marker};
 use cluster::command::Command;
 use cluster::report::{LeaderReport, Progress, ServerState};
@@ -48,6 +48,10 @@ pub(crate) enum BackupError {
     Off,
     #[error("TAN1042: could not examine the backup repository: {0}")]
     NoAnswer(String),
+    #[error(
+        "TAN1047: the archive is still being listed, and {0} of its directories were read. Repeat the request"
+    )]
+    StillListing(usize),
     #[error("TAN1044: the attempt could not be completed: {0}")]
     Incomplete(&'static str),
     #[error("TAN1026: {0}")]
@@ -99,6 +103,8 @@ pub(crate) struct BackupService {
     /// Lets only one repository listing run at a time, because some hosts accept listing requests without a
     /// token.
     pub(super) listing: tokio::sync::Mutex<()>,
+    /// What a listing had read when its request timed out, and when that was.
+    pub(super) unfinished_listing: Mutex<Option<(ListedDirectories, Instant)>>,
     /// Rate limit state: the time at which clients without a token regain their full quota of listings.
     pub(crate) listings_regained: Mutex<Instant>,
     /// Held while the directory for a proposed repository is in use.
@@ -148,6 +154,7 @@ impl BackupService {
             store,
             chain_in_doubt: AtomicBool::new(false),
             listing: tokio::sync::Mutex::default(),
+            unfinished_listing: Mutex::default(),
             listings_regained: Mutex::new(Instant::now()),
             checking: tokio::sync::Mutex::default(),
             changing: tokio::sync::Mutex::default(),

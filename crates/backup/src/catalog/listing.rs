@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use wal::segment::Segment;
 
 use crate::error::Result;
-use crate::pgbackrest::Pgbackrest;
+use crate::pgbackrest::{ListedDirectories, Pgbackrest};
 use crate::process::{REQUESTS_MAX, TRANSFER_LIMIT};
 
 /// Uploads in progress are in the newest two directories, and within this many segments of the last one.
@@ -48,39 +48,61 @@ impl Listing<'_> {
             .filter(|name| name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit()))
             .collect();
         let (older, newest) = directories.split_at(directories.len().saturating_sub(NEWEST_DIRECTORIES));
-        let is_listed = |index| !matches!(scope, Scope::Sample(number) if number % older.len() != index);
-        let (older, mut tail) =
-            tokio::try_join!(self.read_all(older, is_listed), self.read_all(newest, |_| true))?;
+        let reads: Vec<_> = older
+            .iter()
+            .enumerate()
+            .map(|(index, directory)| async move {
+                match scope {
+                    Scope::Sample(number) if number % older.len() != index => {
+                        Ok(self.assume_complete(directory))
+                    }
+                    _ => self.read_once(directory).await,
+                }
+            })
+            .collect();
+        let reads = stream::iter(reads).buffered(REQUESTS_MAX).try_concat();
+        let (older, mut tail) = tokio::try_join!(reads, self.read_all(newest))?;
         let is_incomplete = |pair: &[SegmentRange]| {
             pair[0].last + 1 < pair[1].first && tail[tail.len() - 1].last < pair[1].first + UPLOADS_MAX
         };
         if scope == Scope::Settled && tail.windows(2).any(is_incomplete) {
             tokio::time::sleep(UPLOAD_WAIT).await;
-            tail = self.read_all(newest, |_| true).await?;
+            tail = self.read_all(newest).await?;
         }
         Ok([older, tail].concat())
     }
 
-    async fn read_all(
-        &self,
-        directories: &[&str],
-        is_listed: impl Fn(usize) -> bool,
-    ) -> Result<Vec<SegmentRange>> {
-        let reads: Vec<_> =
-            directories.iter().enumerate().map(|(index, name)| self.read(name, is_listed(index))).collect();
+    async fn read_all(&self, directories: &[&str]) -> Result<Vec<SegmentRange>> {
+        let reads: Vec<_> = directories.iter().map(|directory| self.read(directory)).collect();
         stream::iter(reads).buffered(REQUESTS_MAX).try_concat().await
     }
 
-    async fn read(&self, directory: &str, is_listed: bool) -> Result<Vec<SegmentRange>> {
-        let files = if is_listed {
-            self.tool.request(&["repo-ls", &format!("{}/{directory}", self.archive)], TRANSFER_LIMIT).await?
-        } else {
-            (0..=u32::MAX / self.segment_bytes)
-                .map(|number| format!("{directory}{number:08X}-"))
-                .collect::<Vec<_>>()
-                .join("\n")
-        };
-        Ok(self.parse(&files))
+    async fn read_once(&self, directory: &str) -> Result<Vec<SegmentRange>> {
+        let Some(ListedDirectories(listed)) = &self.tool.listed else { return self.read(directory).await };
+        let path = format!("{}/{directory}", self.archive);
+        if let Some(ranges) = listed.lock().get(&path) {
+            return Ok(ranges.clone());
+        }
+        let ranges = self.read(directory).await?;
+        listed.lock().insert(path, ranges.clone());
+        Ok(ranges)
+    }
+
+    async fn read(&self, directory: &str) -> Result<Vec<SegmentRange>> {
+        let path = format!("{}/{directory}", self.archive);
+        Ok(self.parse(&self.tool.request(&["repo-ls", &path], TRANSFER_LIMIT).await?))
+    }
+
+    fn assume_complete(&self, directory: &str) -> Vec<SegmentRange> {
+        let highest = u32::MAX / self.segment_bytes;
+        let name = |number: u32| format!("{directory}{number:08X}");
+        if name(highest) <= self.last
+            && self.damage.names.range(name(0)..=name(highest)).next().is_none()
+            && let Some(Segment { timeline, number }) = Segment::from_file_name(&name(0), self.segment_bytes)
+        {
+            return vec![SegmentRange { timeline, first: number, last: number + u64::from(highest) }];
+        }
+        self.parse(&(0..=highest).map(|number| name(number) + "-\n").collect::<String>())
     }
 
     fn parse(&self, files: &str) -> Vec<SegmentRange> {
@@ -120,5 +142,10 @@ mod tests {
         let listing = Listing { tool: &tool, archive: "", segment_bytes: 16 << 20, last: name("6"), damage };
         let ranges = listing.parse(&files.map(name).join("\n"));
         assert!(ranges.iter().map(|range| (range.first, range.last)).eq([(1, 2), (5, 5)]));
+
+        let listing = Listing { last: "000000010000000900000000".into(), ..listing };
+        let assumed =
+            ["0000000100000000", "0000000100000001"].map(|name| listing.assume_complete(name)).concat();
+        assert!(assumed.iter().map(|range| (range.first, range.last)).eq([(0, 5), (7, 255), (256, 511)]));
     }
 }

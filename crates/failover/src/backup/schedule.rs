@@ -77,6 +77,20 @@ impl Due {
 }
 
 impl<'a> Scheduler<'a> {
+    /// Whether this attempt may keep the files of an earlier one. A former primary that has not seen this term might
+    /// still be writing them.
+    #[must_use]
+    pub fn may_resume(&self, run: &Run) -> bool {
+        let has_seen_term = |node: &NodeId| {
+            self.reports.get(node).is_some_and(|(report, _)| report.term_seen >= self.state.leadership.term)
+        };
+        let mut former = self
+            .state
+            .member_ids()
+            .filter(|(id, m)| m.has_membership() && self.state.last_elected(id).is_some());
+        run.attempt > 1 && former.all(|(id, _)| has_seen_term(&id.node))
+    }
+
     /// The run on which this agent should be working. Work on any other run or attempt must stop.
     #[must_use]
     pub fn assigned(&self, job: Job) -> Option<(&'a Run, &'a Claim)> {
