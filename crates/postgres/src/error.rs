@@ -53,6 +53,9 @@ pub enum Error {
     #[error("TAN0461: the base backup needs {needed_mb} MB in {}, which has {free_mb} MB free. Free up \
          space or enlarge the volume", path.display())]
     NoRoom { path: PathBuf, needed_mb: u64, free_mb: u64 },
+    #[error("TAN0466: the base backup was stopped, because the {collected_mb} MB of WAL written meanwhile nearly \
+         fill the volume of {}. Enlarge the volume, or reduce the writes", path.display())]
+    TooMuchWal { path: PathBuf, collected_mb: u64 },
     #[error("TAN0462: cannot store the base backup in {}: {why}. Mount the volume or correct the path, and \
          make the PostgreSQL user its owner", path.display())]
     BadVolume { path: PathBuf, why: String },
@@ -154,6 +157,7 @@ impl Error {
             | Self::Archive { .. }
             | Self::TablespaceTaken { .. }
             | Self::NoRoom { .. }
+            | Self::TooMuchWal { .. }
             | Self::BadVolume { .. }
             | Self::SocketPathTooLong { .. }
             | Self::BadParameter { .. }

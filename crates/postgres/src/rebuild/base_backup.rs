@@ -3,8 +3,10 @@
 //! `-R` is never used, because only `config::upstream` may set a server's upstream.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use cluster::report::Progress;
+use tokio::time::sleep;
 
 use crate::command::watchdog::{STALL_LIMIT, Watchdog};
 use crate::command::watched::{self, progress};
@@ -12,19 +14,41 @@ use crate::error::{Error, Result};
 use crate::layout::remove_tree;
 use crate::rebuild::plan::ClonePlan;
 use crate::rebuild::tablespaces::Tablespace;
-use crate::rebuild::{CloneParams, Rebuilder};
+use crate::rebuild::{CloneParams, Rebuilder, collected_wal, space};
 use crate::replication::pacing::APPLICATION;
 
+/// The time that a killed base backup gets to stop writing, and the primary to release its slot.
+const EXIT_WAIT: Duration = Duration::from_secs(1);
+
 impl Rebuilder {
+    /// Starts again without the rate limit if the WAL that is written meanwhile would fill the volume.
     pub(super) async fn full_backup(
         &self,
-        params: CloneParams<'_>,
+        mut params: CloneParams<'_>,
         plan: &ClonePlan,
         report_progress: &impl Fn(Progress),
     ) -> Result<()> {
         let mappings = plan.spaces.iter().map(|s| mapping(&s.source_path, &s.fresh()));
-        let args = mappings.chain(plan.volumes.waldir_option()).collect();
-        self.base_backup(params, &self.pg.site.dir.pgdata_new(), args, report_progress).await
+        let args: Vec<String> = mappings.chain(plan.volumes.waldir_option()).collect();
+        let into = self.pg.site.dir.pgdata_new();
+        let pg_wal = plan.volumes.wal_staging().unwrap_or_else(|| into.join("pg_wal"));
+        let room = space::room_for_wal(&pg_wal, &plan.parts);
+        loop {
+            let duration = plan.bytes.checked_div(u64::from(params.rate_mb) << 20).map(Duration::from_secs);
+            let bytes = tokio::select! {
+                result = self.base_backup(params, &into, args.clone(), report_progress) => return result,
+                bytes = collected_wal::until_too_large(&pg_wal, room, duration) => bytes,
+            };
+            sleep(EXIT_WAIT).await;
+            if params.rate_mb == 0 {
+                return Err(Error::TooMuchWal { path: pg_wal, collected_mb: bytes >> 20 });
+            }
+            tracing::warn!(
+                "restarting the base backup without clone_rate_mb, because its WAL would fill the volume"
+            );
+            self.clear_copy(plan)?;
+            params.rate_mb = 0;
+        }
     }
 
     /// Combines the backup in `base` with an incremental backup from the primary. `base` is only read, so it
@@ -72,9 +96,11 @@ impl Rebuilder {
         mut args: Vec<String>,
         report_progress: &impl Fn(Progress),
     ) -> Result<()> {
+        // The primary paces the connections that have the usual name.
+        let suffix = if params.rate_mb == 0 { ":unlimited" } else { "" };
         args.extend([
             format!(
-                "--dbname={} application_name={APPLICATION}",
+                "--dbname={} application_name={APPLICATION}{suffix}",
                 self.sources.replication_source(params.address)?
             ),
             format!("--pgdata={}", into.display()),

@@ -193,10 +193,14 @@ async fn report_growth(
     watchdog: &Watchdog,
     report_progress: &impl Fn(Progress),
 ) -> Infallible {
+    let mut pause = REPORT_INTERVAL;
     loop {
-        sleep(REPORT_INTERVAL).await;
+        sleep(pause).await;
+        let began = std::time::Instant::now();
         let directories = directories.clone();
         let bytes = off_loop(move || Ok(directories.iter().map(|f| tree_bytes(f)).sum::<u64>())).await;
+        // Measuring a million files must not keep a core busy.
+        pause = (began.elapsed() * 10).clamp(REPORT_INTERVAL, STALL_LIMIT / 4);
         let bytes = bytes.unwrap_or(0);
         watchdog.set_output_bytes(bytes);
         // A backup may be larger than the database is now.

@@ -3,6 +3,7 @@
 mod base_backup;
 mod catch_up;
 mod clone;
+mod collected_wal;
 pub mod cutover;
 mod held_wal;
 mod initdb;

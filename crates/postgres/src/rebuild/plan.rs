@@ -3,6 +3,7 @@
 use cluster::Timeline;
 
 use crate::blocking::off_loop;
+use crate::command::watchdog::STALL_LIMIT;
 use crate::config::replica::ReplicaMethods;
 use crate::error::{Error, Result};
 use crate::layout::remove_tree;
@@ -17,6 +18,7 @@ pub struct ClonePlan {
     pub(super) spaces: Vec<Tablespace>,
     /// The size of the database; 0 if the primary could not be asked.
     pub(super) bytes: u64,
+    pub(super) parts: Vec<ClonePart>,
     placement: ClonePlacement,
 }
 
@@ -64,7 +66,8 @@ impl Rebuilder {
     pub(super) async fn plan_copy(&self, params: CloneParams<'_>, volumes: Volumes) -> Result<ClonePlan> {
         let (spaces, sizes) = tokio::join!(
             tablespaces::locate(&self.pg, &self.sources, params),
-            self.sources.query_remote::<Sizes>(params.address, SIZES)
+            // The query reads the size of every file.
+            self.sources.query_remote_within::<Sizes>(params.address, SIZES, STALL_LIMIT)
         );
         let spaces = spaces?;
         let sizes = match sizes {
@@ -72,7 +75,13 @@ impl Rebuilder {
             // A backup can be restored without the primary.
             Err(why) => {
                 tracing::warn!(%why, "skipping the free space check: the database size is unknown");
-                return Ok(ClonePlan { volumes, spaces, bytes: 0, placement: ClonePlacement::Beside });
+                return Ok(ClonePlan {
+                    volumes,
+                    spaces,
+                    bytes: 0,
+                    parts: Vec::new(),
+                    placement: ClonePlacement::Beside,
+                });
             }
         };
         let (dir, size) = (&self.pg.site.dir, |oid: &str| sizes.get(oid).copied().unwrap_or(0));
@@ -88,12 +97,13 @@ impl Rebuilder {
         }
         parts.insert(0, data);
         let may_discard = params.may_discard;
-        let placement = off_loop(move || space::check(&parts, may_discard)).await?;
+        let checked = parts.clone();
+        let placement = off_loop(move || space::check(&checked, may_discard)).await?;
         if placement != ClonePlacement::Beside {
             // Do not delete the old data unless the primary accepts a replication connection.
             self.sources.try_replication(params.address).await?;
         }
-        Ok(ClonePlan { volumes, spaces, bytes: sizes.values().sum(), placement })
+        Ok(ClonePlan { volumes, spaces, bytes: sizes.values().sum(), parts, placement })
     }
 
     /// Frees disk space for the clone, deleting the old data directory if both copies do not fit. The server

@@ -36,6 +36,7 @@ pub const SIZES: &str = "SET jit = off;
     SELECT json_object_agg(space, bytes) FROM (SELECT space, sum(bytes)::int8 AS bytes FROM relations GROUP BY space) AS t";
 
 /// One part of a copy: the data directory, the WAL or a tablespace.
+#[derive(Clone)]
 pub struct ClonePart {
     /// Leftovers of an earlier attempt in this directory count as free space.
     pub staging: PathBuf,
@@ -62,18 +63,31 @@ pub fn check(parts: &[ClonePart], may_discard: bool) -> Result<ClonePlacement> {
     }
     let mut placement = ClonePlacement::Beside;
     for (path, parts) in by_device.into_values() {
-        // ZFS and Btrfs may compress, so file sizes do not say how much space the files take.
-        if HostCapabilities::of(path).copy_on_write {
-            continue;
-        }
-        let stat = rustix::fs::statvfs(path).map_err(|e| Error::file("read", path)(e.into()))?;
-        // Some FUSE file systems report no sizes at all.
-        if stat.f_blocks > 0 {
-            let free = stat.f_bavail.saturating_mul(stat.f_frsize);
+        if let Some(free) = free_bytes(path)? {
             placement = placement.max(fit_on(path, free, &parts, may_discard)?);
         }
     }
     Ok(placement)
+}
+
+/// The space for WAL in `pg_wal` that the `parts` will leave on its file system; `None` if that is unknown.
+pub fn room_for_wal(pg_wal: &Path, parts: &[ClonePart]) -> Option<u64> {
+    let device = |path: &Path| fs::metadata(nearest_existing(path)).ok().map(|found| found.dev());
+    let volume = nearest_existing(pg_wal);
+    let free = free_bytes(volume).ok()??;
+    let beside = parts.iter().filter(|part| device(&part.staging) == device(volume));
+    Some((free + WAL_BYTES_MIN).saturating_sub(beside.map(|part| part.bytes).sum()))
+}
+
+/// `None` if the file system's figures do not say how many bytes of files fit.
+fn free_bytes(path: &Path) -> Result<Option<u64>> {
+    // ZFS and Btrfs may compress.
+    if HostCapabilities::of(path).copy_on_write {
+        return Ok(None);
+    }
+    let stat = rustix::fs::statvfs(path).map_err(|e| Error::file("read", path)(e.into()))?;
+    // Some FUSE file systems report no sizes at all.
+    Ok(if stat.f_blocks > 0 { Some(stat.f_bavail.saturating_mul(stat.f_frsize)) } else { None })
 }
 
 /// `path` itself, or the closest directory above it that exists.

@@ -114,10 +114,19 @@ impl SourceConnector {
     /// Runs a query that returns one JSON value on the server at `address`, using `psql` and the `pg_rewind`
     /// role.
     pub(crate) async fn query_remote<T: DeserializeOwned>(&self, address: &str, query: &str) -> Result<T> {
+        self.query_remote_within(address, query, QUERY_TIMEOUT).await
+    }
+
+    pub(crate) async fn query_remote_within<T: DeserializeOwned>(
+        &self,
+        address: &str,
+        query: &str,
+        limit: Duration,
+    ) -> Result<T> {
         let source = self.rewind_source(address)?;
-        let result = self.psql(&source, &[query], QUERY_TIMEOUT).await;
+        let result = self.psql(&source, &[query], limit).await;
         let failed = |why: String| Error::ProgramFailed { program: "psql", why };
-        let output = result.ok_or_else(|| no_answer(address, QUERY_TIMEOUT))??;
+        let output = result.ok_or_else(|| no_answer(address, limit))??;
         serde_json::from_slice(&output.stdout).map_err(|e| failed(e.to_string()))
     }
 
