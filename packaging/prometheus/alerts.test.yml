@@ -224,3 +224,15 @@ tests:
           - { labels: '{alertname="TanistCriticalCheckFails",cluster="shop"}', value: 1 }
           - { labels: '{alertname="TanistVolumeFault",cluster="shop"}', value: 1 }
           - { labels: '{alertname="TanistWraparoundApproaches",cluster="shop"}', value: 1 }
+
+  - name: a proxy that still works, but will stop
+    interval: 1m
+    input_series:
+      - { series: 'tanist_problem{cluster="shop",node="n1",code="TAN0855"}', values: '1x60' }
+      - { series: 'tanist_problem{cluster="shop",node="n1",code="TAN0856"}', values: '1x60' }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="TanistCertificateExpires"}', value: 1 }
+          - { labels: '{alertname="TanistProxyCannotRestart"}', value: 1 }

@@ -166,7 +166,7 @@ groups:
             old transactions, drop unused replication slots, and run VACUUM there.
 
       - alert: TanistCriticalCheckFails
-        expr: max by (cluster, code) (tanist_problem{code=~"TAN07(54|55|56|60|63|76|79|81)"})
+        expr: max by (cluster, code) (tanist_problem{code=~"TAN07(54|55|56|60|63|79|81)"})
         for: 15m
         labels:
           severity: warning
@@ -174,6 +174,26 @@ groups:
           summary: "Check {{ $labels.code }} fails in cluster {{ $labels.cluster }}"
           description: >-
             The next failover or restart could fail or lose commits. Run 'tanist doctor' for the finding and its fix.
+
+      - alert: TanistCertificateExpires
+        expr: max by (cluster) (tanist_problem{code=~"TAN0776|TAN0855"})
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A certificate or revocation list of cluster {{ $labels.cluster }} expires soon"
+          description: >-
+            Run 'tanist status' for the host, the file and the fix.
+
+      - alert: TanistProxyCannotRestart
+        expr: max by (cluster) (tanist_problem{code="TAN0856"})
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A proxy would not find cluster {{ $labels.cluster }} after a restart"
+          description: >-
+            Run 'tanist status' for its name, and list the current members in its cluster.agents.
 
       # The agents compare the backup ages with the cluster's schedule, so these rules need no thresholds.
       - alert: TanistArchivingFails

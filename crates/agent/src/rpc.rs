@@ -258,6 +258,13 @@ pub async fn call_agent<T: DeserializeOwned>(
     read_answer(&answer)
 }
 
+/// Sends a `Sign` call from a member whose certificate has expired.
+pub(crate) async fn ask_for_renewal(peers: &Peers, address: &str, call: &PeerCall) -> Result<String, String> {
+    let body = serde_json::to_vec(call).map_err(|e| e.to_string())?;
+    let (_, answer) = peers.ask_for_renewal(address, Bytes::from(body)).await.map_err(|e| e.to_string())?;
+    read_answer(&answer)
+}
+
 /// Calls the agent of the member `node`, which is not this one.
 pub(crate) async fn call_other_member<T: DeserializeOwned>(
     context: &AgentContext,

@@ -25,6 +25,8 @@ pub struct Diagnostics {
     pub architecture: Option<String>,
     /// Expiry of the member's certificate or its CA, whichever is earlier, in Unix milliseconds.
     pub certificate_ends_ms: Option<u64>,
+    /// Expiry of each certificate and revocation list in the host's configuration.
+    pub expiries: Vec<crate::certificates::FileExpiry>,
     /// For the fingerprint of each trusted CA, whether the member has its private key.
     pub authorities: BTreeMap<String, bool>,
     /// Whether a password rotation is unfinished, so both old and new passwords are valid.

@@ -5,6 +5,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::certificates::FileExpiry;
 use crate::units;
 
 /// The status of one proxy.
@@ -54,6 +55,12 @@ pub struct ProxyStatus {
     /// How long the proxy holds a client before one of its timeouts expires, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold_ms: Option<u64>,
+    /// Expiry of each certificate and revocation list of a standalone proxy.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub expiries: Vec<FileExpiry>,
+    /// Whether the proxy would find no member after a restart, because it cannot store their addresses.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub agents_outdated: bool,
 }
 
 /// Clients of one application that are pinned for the same reason.

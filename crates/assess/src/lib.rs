@@ -38,7 +38,7 @@ use problems::{
 use readiness::outlook;
 
 pub use backups::{add_backups, broken_chain, damage_advice};
-pub use member_problems::of_proxy as proxy_problem;
+pub use member_problems::{of_proxy as proxy_problem, proxy_warnings};
 pub use unchecked_rewind::unchecked_rewind;
 
 /// A standby's reported replay lag of 0 is trusted only if it is at most this far behind the primary.

@@ -100,6 +100,34 @@ pub(crate) fn warnings(report: &Report) -> impl Iterator<Item = Problem> {
     })
 }
 
+/// What will stop standalone proxies that still work.
+#[must_use]
+pub fn proxy_warnings(proxies: &[ProxyStatus], now_ms: u64) -> Vec<Problem> {
+    let mut all = Vec::new();
+    for ProxyStatus { name, expiries, agents_outdated, .. } in proxies {
+        for file in expiries {
+            let Some(warning) = file.warning(now_ms) else { continue };
+            let advice = match file.setting.as_str() {
+                "cluster.cert" => format!(
+                    "issue a certificate that does not expire with 'tanist certs proxy {name} --to DIR', copy \
+                     proxy.crt and proxy.key to the proxy, and restart it"
+                ),
+                _ => "replace the file, and reload the proxy".into(),
+            };
+            all.push(problem("TAN0855", format!("on proxy {name}, {warning}"), &advice));
+        }
+        if *agents_outdated {
+            let what = format!("proxy {name} would not find the cluster after a restart");
+            all.push(problem(
+                "TAN0856",
+                what,
+                "list the current members in cluster.agents of its configuration, and restart it",
+            ));
+        }
+    }
+    all
+}
+
 /// Why a proxy's clients are not served although the primary takes writes.
 #[must_use]
 pub fn of_proxy(proxy: &ProxyStatus) -> Option<Problem> {

@@ -94,9 +94,12 @@ pub fn examine(facts: &ClusterFacts) -> Diagnosis {
     }
 }
 
-/// The critical findings of the checks that each agent runs regularly on its own host.
+/// The findings that `status` shows, of the checks that each agent runs regularly on its own host.
 pub fn examine_hosts(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
-    check::HOST_CHECKS.iter().flat_map(|run| run(facts)).filter(|finding| finding.level == Severity::Critical)
+    check::HOST_CHECKS
+        .iter()
+        .flat_map(|run| run(facts))
+        .filter(|finding| finding.level == Severity::Critical || finding.code == check::EXPIRING)
 }
 
 /// Adds a problem to `status` if the cluster could not tolerate a host failure even with all its members

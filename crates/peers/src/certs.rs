@@ -26,7 +26,8 @@ pub(crate) const NODE_SUFFIX: &str = ".node.tanist";
 pub(crate) const PROXY_SUFFIX: &str = ".proxy.tanist";
 
 const DAY: Duration = Duration::from_secs(86_400);
-const CA_VALIDITY: Duration = DAY.saturating_mul(3652);
+/// Applications keep copies of the CA, so it cannot be replaced without an operator. It therefore outlasts the cluster.
+const CA_VALIDITY: Duration = DAY.saturating_mul(36_524);
 /// Holders renew their certificates before this time has passed.
 const CERTIFICATE_VALIDITY: Duration = DAY.saturating_mul(365);
 /// Certificates are backdated, because another host's clock may be behind.
@@ -98,7 +99,8 @@ impl CertificateAuthority {
     /// Issues a member's certificate that is also valid for the server names in `hosts`.
     pub fn issue(&self, node: &NodeId, hosts: &[String]) -> Result<IssuedCertificate, PeersError> {
         let key = KeyPair::generate().map_err(material_error)?;
-        let certificate = self.sign(node, node_names(node, hosts), both_uses(), &key)?;
+        let certificate =
+            self.sign(node, node_names(node, hosts), both_uses(), &key, CERTIFICATE_VALIDITY)?;
         Ok(IssuedCertificate { certificate, key: key.serialize_pem() })
     }
 
@@ -106,31 +108,44 @@ impl CertificateAuthority {
     /// never a name. Fails if the request or its signature is invalid.
     pub fn answer(&self, node: &NodeId, hosts: &[String], asked: &str) -> Result<String, PeersError> {
         let asked = CertificateSigningRequestParams::from_pem(asked).map_err(material_error)?;
-        self.sign(node, node_names(node, hosts), both_uses(), &asked.public_key)
+        self.sign(node, node_names(node, hosts), both_uses(), &asked.public_key, CERTIFICATE_VALIDITY)
     }
 
-    /// Issues a proxy's client certificate, which gives none of a member's rights.
+    /// Issues a proxy's client certificate, which gives none of a member's rights. It outlasts the CA, because the
+    /// proxy's files may be read-only. Renewal would be no safer, since a stolen key could renew too.
     pub fn issue_to_proxy(&self, proxy: &NodeId) -> Result<IssuedCertificate, PeersError> {
         let names = vec![format!("{proxy}{PROXY_SUFFIX}")];
         let key = KeyPair::generate().map_err(material_error)?;
-        let certificate = self.sign(proxy, names, vec![ExtendedKeyUsagePurpose::ClientAuth], &key)?;
+        let certificate =
+            self.sign(proxy, names, vec![ExtendedKeyUsagePurpose::ClientAuth], &key, CA_VALIDITY)?;
         Ok(IssuedCertificate { certificate, key: key.serialize_pem() })
     }
 
-    /// Like `issue_to_proxy`, for the key in a signing request. Returns the certificate in PEM.
+    /// Issues a certificate, in PEM, for the signing request of a proxy that renews it with the proxy secret.
     pub fn answer_proxy(&self, proxy: &NodeId, request: &str) -> Result<String, PeersError> {
         let request = CertificateSigningRequestParams::from_pem(request).map_err(material_error)?;
         // The suffix keeps a proxy from impersonating a role: the proxy chooses its own name, and a `cert`
         // rule in pg_hba.conf treats the common name as a role name.
         let name = format!("{proxy}{PROXY_SUFFIX}");
-        self.sign(&name, vec![name.clone()], vec![ExtendedKeyUsagePurpose::ClientAuth], &request.public_key)
+        self.sign(
+            &name,
+            vec![name.clone()],
+            vec![ExtendedKeyUsagePurpose::ClientAuth],
+            &request.public_key,
+            CERTIFICATE_VALIDITY,
+        )
     }
 
     /// Issues a client certificate for PostgreSQL. It names neither a member nor a proxy, so no agent accepts it.
     pub(crate) fn issue_to_client(&self, common_name: &str) -> Result<IssuedCertificate, PeersError> {
         let key = KeyPair::generate().map_err(material_error)?;
-        let certificate =
-            self.sign(&common_name, Vec::new(), vec![ExtendedKeyUsagePurpose::ClientAuth], &key)?;
+        let certificate = self.sign(
+            &common_name,
+            Vec::new(),
+            vec![ExtendedKeyUsagePurpose::ClientAuth],
+            &key,
+            CERTIFICATE_VALIDITY,
+        )?;
         Ok(IssuedCertificate { certificate, key: key.serialize_pem() })
     }
 
@@ -162,11 +177,12 @@ impl CertificateAuthority {
         names: Vec<String>,
         uses: Vec<ExtendedKeyUsagePurpose>,
         key: &impl PublicKeyData,
+        validity: Duration,
     ) -> Result<String, PeersError> {
         let mut params = CertificateParams::new(names).map_err(material_error)?;
         params.distinguished_name.push(DnType::CommonName, who.to_string());
         params.extended_key_usages = uses;
-        set_validity(&mut params, CERTIFICATE_VALIDITY);
+        set_validity(&mut params, validity);
         let own = KeyPair::from_pem(&self.key).map_err(material_error)?;
         let issuer = Issuer::from_ca_cert_pem(&self.certificate, own).map_err(material_error)?;
         Ok(params.signed_by(key, &issuer).map_err(material_error)?.pem())

@@ -45,13 +45,15 @@ pub enum FrameKind {
     Presence = 13,
     /// A proxy's request for a server connection as the user in the body. An empty answer grants it.
     Relay = 14,
+    /// A request for a certificate, from a member whose own has expired.
+    Renewal = 15,
 }
 
 impl FrameKind {
     /// Whether the sender expects an `Answer`.
     #[must_use]
     pub fn is_request(self) -> bool {
-        matches!(self, Self::Request | Self::Wal | Self::Verifier | Self::Call)
+        matches!(self, Self::Request | Self::Wal | Self::Verifier | Self::Call | Self::Renewal)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Builds TLS configurations from this host's certificate and its trusted CAs.
 
 pub(crate) mod client_ca;
+pub(crate) mod expiry;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use rustls::{ClientConfig, ServerConfig};
 
 use crate::certs::{self, CertificateAuthority, NODE_SUFFIX, PROXY_SUFFIX};
 use crate::error::{PeersError, file_error, material_error};
-use crate::resolver::{CertResolver, ChainResolver, TlsMaterial};
+use crate::resolver::{CertResolver, ChainResolver, IgnoringExpiry, TlsMaterial};
 use crate::server_ca::{EitherCaVerifier, ServerCa};
 use crate::trust_store::{self, milliseconds};
 
@@ -22,6 +23,8 @@ use crate::trust_store::{self, milliseconds};
 pub(crate) const JOIN_TOKEN: &[u8] = b"tanist-welcome/1";
 /// The ALPN protocol of a host that has a shared secret instead of a join token.
 pub(crate) const SHARED_SECRET: &[u8] = b"tanist-secret/1";
+/// The ALPN protocol of a member whose certificate has expired. It may only ask for a new one.
+pub(crate) const RENEWAL: &[u8] = b"tanist-renewal/1";
 
 /// The holder of a certificate, which determines the messages that it may send.
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
@@ -45,6 +48,8 @@ pub struct Identity {
     server_ca: Option<Arc<ServerCa>>,
     /// For joining hosts, which have no certificate yet.
     pub(crate) join_server: Arc<ServerConfig>,
+    /// For the protocol `RENEWAL`.
+    pub(crate) renewal_server: Arc<ServerConfig>,
     files: Arc<IdentityFiles>,
     newest: CertResolver,
     bearer: Principal,
@@ -74,6 +79,11 @@ impl Identity {
             .with_cert_resolver(Arc::new(newest.clone()));
         // A resumed session would skip verification against the current CAs.
         mutual_tls.session_storage = Arc::new(NoServerSessionStorage {});
+        let mut renewal_server = server()?
+            .with_client_cert_verifier(Arc::new(IgnoringExpiry(newest.clone())))
+            .with_cert_resolver(Arc::new(newest.clone()));
+        renewal_server.session_storage = Arc::new(NoServerSessionStorage {});
+        renewal_server.alpn_protocols = vec![RENEWAL.to_vec()];
         let mut join_server =
             server()?.with_no_client_auth().with_cert_resolver(Arc::new(ChainResolver(newest.clone())));
         join_server.alpn_protocols = vec![JOIN_TOKEN.to_vec(), SHARED_SECRET.to_vec()];
@@ -90,6 +100,7 @@ impl Identity {
             server_ca: None,
             client,
             join_server,
+            renewal_server: Arc::new(renewal_server),
             files: Arc::new(files),
             newest,
             bearer,
@@ -147,6 +158,11 @@ impl Identity {
     #[must_use]
     pub fn certified_key(&self) -> Arc<CertifiedKey> {
         self.newest.certified_key()
+    }
+
+    #[must_use]
+    pub fn certificate_file(&self) -> &Path {
+        &self.files.certificate
     }
 
     #[must_use]

@@ -38,6 +38,7 @@ pub use enrollment::PendingJoin;
 pub use error::PeersError;
 pub use frame::{Frame, FrameKind};
 pub use identity::client_ca::ClientAuthorities;
+pub use identity::expiry::{Contents, Expiry};
 pub use identity::{Identity, Principal};
 pub use signatures::signature_algorithms;
 pub use subscribers::{Subscriber, Subscribers};

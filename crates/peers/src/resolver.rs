@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
-use rustls::{DistinguishedName, Error, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, DistinguishedName, Error, RootCertStore, SignatureScheme};
 
 use crate::error::{PeersError, material_error};
 
@@ -123,6 +123,32 @@ impl ClientCertVerifier for CertResolver {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         self.now().clients.verify_client_cert(end_entity, intermediates, now)
+    }
+
+    crate::signature_methods!(verify_tls12_signature, verify_tls13_signature);
+}
+
+/// Also accepts a client certificate that was valid until it expired.
+#[derive(Debug)]
+pub(crate) struct IgnoringExpiry(pub CertResolver);
+
+impl ClientCertVerifier for IgnoringExpiry {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        match self.0.verify_client_cert(end_entity, intermediates, now) {
+            Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
+                self.0.verify_client_cert(end_entity, intermediates, not_after)
+            }
+            other => other,
+        }
     }
 
     crate::signature_methods!(verify_tls12_signature, verify_tls13_signature);

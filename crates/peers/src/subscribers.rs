@@ -18,6 +18,7 @@ use crate::dial::USER_TIMEOUT;
 use crate::error::{PeersError, unreachable_at};
 use crate::frame::{self, Frame, FrameKind};
 use crate::identity::Principal;
+use crate::identity::expiry::Expiry;
 
 /// Subscribers that an agent may have at a time.
 pub const SUBSCRIBERS_MAX: usize = 64;
@@ -36,6 +37,8 @@ pub const MESSAGE_BYTES_MAX: usize = 4096;
 pub struct Subscriber {
     /// The identity in the subscriber's certificate.
     pub who: Principal,
+    /// When the certificate with which it connected expires.
+    pub expiry: Option<Expiry>,
     /// The body of the subscriber's last `Drained` message. Reset by `clear_drained`.
     pub drained: Option<Bytes>,
     /// The body and arrival time of the subscriber's last `Presence` message.
@@ -146,8 +149,9 @@ impl Subscribers {
         &self,
         stream: impl AsyncRead + AsyncWrite,
         who: Principal,
+        expiry: Option<Expiry>,
     ) -> Result<(), PeersError> {
-        let guard = self.enter(who)?;
+        let guard = self.enter(who, expiry)?;
         let (answer, answers) = mpsc::channel(LEASES_MAX);
         self.0.answers.lock().insert(guard.number, answer);
         let (mut from, mut to) = tokio::io::split(stream);
@@ -157,12 +161,12 @@ impl Subscribers {
         }
     }
 
-    fn enter(&self, who: Principal) -> Result<SubscriberGuard<'_>, PeersError> {
+    fn enter(&self, who: Principal, expiry: Option<Expiry>) -> Result<SubscriberGuard<'_>, PeersError> {
         let number = self.0.next.fetch_add(1, Ordering::Relaxed);
         let entered = self.0.present.send_if_modified(|present| {
             let room = present.len() < SUBSCRIBERS_MAX;
             if room {
-                present.insert(number, Subscriber { who, drained: None, presence: None });
+                present.insert(number, Subscriber { who, expiry, drained: None, presence: None });
             }
             room
         });

@@ -25,7 +25,8 @@ use crate::dial::{CONNECT_LIMIT, TlsStream, connect, exchange, tune};
 use crate::enrollment::{JoinQueue, PendingJoin};
 use crate::error::{PeersError, handshake_error, unreachable_at};
 use crate::frame::{self, Frame, FrameKind};
-use crate::identity::{Identity, JOIN_TOKEN, Principal, SHARED_SECRET, principal_of};
+use crate::identity::expiry::Expiry;
+use crate::identity::{Identity, JOIN_TOKEN, Principal, RENEWAL, SHARED_SECRET, principal_of};
 use crate::metered::{MeteredStream, established, limit_handshake};
 use crate::subscribers::Subscribers;
 use crate::throttled_log;
@@ -162,6 +163,13 @@ impl Peers {
         self.call_within(address, body, ANSWER_LIMIT).await
     }
 
+    /// Asks for a certificate in a way that the agent at `address` accepts even if this host's has expired.
+    pub async fn ask_for_renewal(&self, address: &str, body: Bytes) -> Result<(NodeId, Bytes), PeersError> {
+        let mut identity = self.identity.clone();
+        Arc::make_mut(&mut identity.client).alpn_protocols = vec![RENEWAL.to_vec()];
+        ask(&identity, FrameKind::Renewal, address, body, ANSWER_LIMIT).await
+    }
+
     /// As [`Self::call`], with a `limit` of up to a minute.
     pub async fn call_within(
         &self,
@@ -257,10 +265,11 @@ async fn receive(
     inbound: &InboundChannels,
 ) -> std::io::Result<Option<tokio_rustls::server::TlsStream<MeteredStream<TcpStream>>>> {
     let begun = LazyConfigAcceptor::new(Acceptor::default(), limit_handshake(socket)).await?;
-    let is_guest =
-        begun.client_hello().alpn().is_some_and(|mut all| all.any(|p| p == JOIN_TOKEN || p == SHARED_SECRET));
-    if !is_guest {
-        return begun.into_stream(inbound.identity.server.clone()).await.map(established).map(Some);
+    let offers = |protocol| begun.client_hello().alpn().is_some_and(|mut all| all.any(|p| p == protocol));
+    if !offers(JOIN_TOKEN) && !offers(SHARED_SECRET) {
+        let config =
+            if offers(RENEWAL) { &inbound.identity.renewal_server } else { &inbound.identity.server };
+        return begun.into_stream(config.clone()).await.map(established).map(Some);
     }
     let stream = established(begun.into_stream(inbound.identity.join_server.clone()).await?);
     let join_queue = inbound.join_queue.clone();
@@ -278,8 +287,8 @@ async fn serve(
     permit: &ConnectionPermit,
 ) -> Result<(), PeersError> {
     use FrameKind::{
-        Answer, Call, Drained, Lease, LeaseRequest, Presence, Raft, Relay, Report, Request, Routes, Verifier,
-        Wal, Watch,
+        Answer, Call, Drained, Lease, LeaseRequest, Presence, Raft, Relay, Renewal, Report, Request, Routes,
+        Verifier, Wal, Watch,
     };
     tune(&socket);
     let peer = socket.peer_addr().map(|a| a.to_string()).unwrap_or_default();
@@ -291,11 +300,17 @@ async fn serve(
     let who = certificate
         .and_then(principal_of)
         .ok_or_else(|| unreachable_at(&peer, "the certificate does not identify a Tanist member or proxy"))?;
-    permit.touch(true);
+    let expiry = certificate.and_then(Expiry::of_certificate);
+    let may_be_expired = stream.get_ref().1.alpn_protocol() == Some(RENEWAL);
+    permit.touch(!may_be_expired);
     let silent = |_| PeersError::Timeout(peer.clone());
     while let Some(frame) = timeout(IDLE_LIMIT, frame::read(&mut stream)).await.map_err(silent)?? {
         let from = match (&who, frame.kind) {
-            (_, Watch) => return inbound.subscribers.serve(stream, who).await,
+            (Principal::Node(node), Renewal) => node.clone(),
+            _ if may_be_expired => {
+                return Err(PeersError::BadFrame("this connection only renews a member's certificate"));
+            }
+            (_, Watch) => return inbound.subscribers.serve(stream, who, expiry).await,
             (_, Relay) => {
                 let request = RelayRequest {
                     from: who,
@@ -307,7 +322,7 @@ async fn serve(
             (_, Routes | Drained | LeaseRequest | Lease | Presence | Answer) => {
                 return Err(PeersError::BadFrame("unsolicited message"));
             }
-            (Principal::Proxy(_), Raft | Report | Request | Wal | Call) => {
+            (Principal::Proxy(_), Raft | Report | Request | Wal | Call | Renewal) => {
                 return Err(PeersError::BadFrame(
                     "a proxy may only subscribe and request password verifiers",
                 ));
@@ -343,4 +358,60 @@ async fn answer(
     frame::write(stream, &Frame { kind: FrameKind::Answer, body })
         .await
         .map_err(|e| unreachable_at(from.as_str(), e))
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, Issuer, KeyPair, date_time_ymd};
+
+    use super::*;
+    use crate::certs::{CertificateAuthority, IssuedCertificate};
+
+    fn expired(ca: &CertificateAuthority, name: &str) -> IssuedCertificate {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::new([name.to_string()]).unwrap();
+        params.not_after = date_time_ymd(2001, 1, 1);
+        let issuer =
+            Issuer::from_ca_cert_pem(ca.certificate(), KeyPair::from_pem(ca.key()).unwrap()).unwrap();
+        IssuedCertificate {
+            certificate: params.signed_by(&key, &issuer).unwrap().pem(),
+            key: key.serialize_pem(),
+        }
+    }
+
+    #[tokio::test]
+    async fn an_expired_certificate_serves_only_to_renew_a_member_of_this_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let ca = CertificateAuthority::create("shop").unwrap();
+        ca.save(dir.path()).unwrap();
+        let load = |issued: IssuedCertificate| {
+            issued.save(dir.path()).unwrap();
+            let [ca, cert, key] = ["ca.crt", "node.crt", "node.key"].map(|name| dir.path().join(name));
+            Identity::load(&ca, &cert, &key).unwrap()
+        };
+        let identity = load(ca.issue(&NodeId::new("n1").unwrap(), &[]).unwrap());
+        let config =
+            PeersConfig { identity, listen: "127.0.0.1:0".into(), subscribers: Subscribers::default() };
+        let (peers, mut incoming) = Peers::start(config).await.unwrap();
+        tokio::spawn(async move {
+            while let Some(message) = incoming.recv().await {
+                message.answer.unwrap().send(Bytes::new()).unwrap();
+            }
+        });
+        let foreign = CertificateAuthority::create("other").unwrap();
+        for (issuer, name, protocol, kind, is_answered) in [
+            (&ca, "w1.node.tanist", Some(RENEWAL), FrameKind::Renewal, true),
+            (&ca, "w1.node.tanist", Some(RENEWAL), FrameKind::Call, false),
+            (&ca, "w1.node.tanist", Some(RENEWAL), FrameKind::Verifier, false),
+            (&ca, "w1.node.tanist", None, FrameKind::Renewal, false),
+            (&ca, "app1.proxy.tanist", Some(RENEWAL), FrameKind::Renewal, false),
+            (&foreign, "w1.node.tanist", Some(RENEWAL), FrameKind::Renewal, false),
+        ] {
+            let mut identity = load(expired(issuer, name));
+            Arc::make_mut(&mut identity.client).alpn_protocols.extend(protocol.map(<[u8]>::to_vec));
+            let answer =
+                ask(&identity, kind, &peers.listens_on().to_string(), Bytes::new(), IDLE_LIMIT).await;
+            assert_eq!(answer.is_ok(), is_answered, "{name} {kind:?}: {answer:?}");
+        }
+    }
 }

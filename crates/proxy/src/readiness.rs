@@ -87,7 +87,7 @@ fn agents(reactor: &Reactor) -> Vec<String> {
     });
     of_primary
         .into_iter()
-        .chain(reactor.config.cluster.iter().flat_map(|cluster| cluster.agents.clone()))
+        .chain(reactor.subscriber.iter().flat_map(|subscriber| subscriber.agents.all()))
         .collect()
 }
 

@@ -47,14 +47,13 @@ fn runtime() -> Result<LocalRuntime, RunError> {
 }
 
 async fn serve(config: Arc<Config>) -> Result<(), RunError> {
-    let builder = ReactorBuilder::of(config.clone())?;
+    let mut builder = ReactorBuilder::of(config.clone())?;
     rds_iam::prepare(&config).await?;
     let signals =
         Signals::install().map_err(|e| RunError::File(format!("could not install signal handlers: {e}")))?;
     let listeners = tcp::listen_all(&config).await?;
     let unix = unix::open_all(&config)?;
-    let subscriber =
-        builder.agents().map(|(identity, agents)| Arc::new(TopologySubscriber::start(identity, agents)));
+    let subscriber = builder.subscribe();
     let count = if config.threads == 0 { default_threads() } else { config.threads };
     let (threads, inboxes) = ReactorMailboxes::new(count);
     let (pool_threads, pool_inboxes) = Mailboxes::new(count);
@@ -141,15 +140,15 @@ impl ReactorBuilder {
         let tls = config.tls.as_ref().map(client_ca::load).transpose()?;
         let fixed = Connector::load(&config.server_tls).map_err(RunError::File)?;
         let tls = TlsContexts { clients: tls, cluster: server_tls, fixed, identity: identity.clone() };
-        let verifiers = identity.clone().zip(config.cluster.as_ref());
-        let verifiers =
-            verifiers.map(|(identity, cluster)| VerifierCache::new(identity, cluster.agents.clone()));
-        Ok(Self { config, identity, verifiers, common, mock_key, tls })
+        Ok(Self { config, identity, verifiers: None, common, mock_key, tls })
     }
 
-    /// The proxy's identity and the agents' addresses; `None` without a cluster.
-    fn agents(&self) -> Option<(peers::Identity, &[String])> {
-        Some((self.identity.clone()?, &self.config.cluster.as_ref()?.agents))
+    /// Connects to the agents; `None` without a cluster.
+    fn subscribe(&mut self) -> Option<Arc<TopologySubscriber>> {
+        let identity = self.identity.clone()?;
+        let subscriber = TopologySubscriber::start(identity.clone(), &self.config.cluster.as_ref()?.agents);
+        self.verifiers = Some(VerifierCache::new(identity, subscriber.agents.clone()));
+        Some(Arc::new(subscriber))
     }
 
     fn reactor(&self, index: usize, shared: &SharedState) -> Result<Rc<Reactor>, RunError> {

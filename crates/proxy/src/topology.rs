@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod fixtures;
 pub(crate) mod hba_source;
+pub(crate) mod known_agents;
 pub(crate) mod lease_gate;
 mod leases;
 pub(crate) mod reachability;

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use api::Status;
+use api::certificates::FileExpiry;
 use api::proxies::{MemberProxy, ProxyStatus};
 use api::status::EtcdStatus;
 use assess::{add_backups, status_with};
@@ -94,6 +95,8 @@ pub struct SharedSnapshot {
     pub(crate) failing_proxies: FailingProxies,
     /// The result of the last periodic checks, for the next report.
     pub(crate) checkup: Mutex<Option<Box<Checkup>>>,
+    /// What those checks have read of this host's certificates.
+    pub(crate) expiries: Mutex<Vec<FileExpiry>>,
     subscribers: OnceLock<Subscribers>,
     observed: RwLock<Option<(FleetObservation, Ages, Instant)>>,
 }
@@ -193,7 +196,9 @@ impl SharedSnapshot {
                 pins,
             })
             .collect();
-        Status { proxies: self.proxy_statuses(), member_proxies, ..snapshot.status() }
+        let mut status = Status { proxies: self.proxy_statuses(), member_proxies, ..snapshot.status() };
+        status.problems.extend(assess::proxy_warnings(&status.proxies, clock::unix_ms()));
+        status
     }
 
     /// The recent statuses of the subscribed standalone proxies, sorted by name.
@@ -211,7 +216,12 @@ impl SharedSnapshot {
             (Principal::Proxy(name) | Principal::Node(name), Some((body, at)))
                 if chosen(&s.who) && at.elapsed() < PROXY_STATUS_AGE_MAX =>
             {
-                ProxyStatus::from_bytes(name.as_str(), body)
+                let mut status = ProxyStatus::from_bytes(name.as_str(), body)?;
+                // A proxy of an earlier release does not report its files.
+                if status.expiries.is_empty() && matches!(s.who, Principal::Proxy(_)) {
+                    status.expiries.extend(s.expiry.map(|expiry| FileExpiry::new("cluster.cert", expiry)));
+                }
+                Some(status)
             }
             _ => None,
         };

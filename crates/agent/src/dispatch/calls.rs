@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use api::certificates::HostCertificate;
 use bytes::Bytes;
+use cluster::address::host_of;
 use cluster::{ClusterState, NodeId, Settings};
 use postgres::Validation;
 use serde::de::DeserializeOwned;
@@ -46,6 +47,23 @@ impl Dispatcher {
         let answer = match serde_json::from_slice(body) {
             Ok(call) => self.answer_to(from, &call).await,
             Err(why) => Err(format!("this agent does not support the request: {why}")),
+        };
+        serde_json::to_vec(&answer).unwrap_or_default().into()
+    }
+
+    /// Answers a `Sign` call from a host whose certificate may have expired. Only a current witness is served, and only
+    /// for its registered host: every other member has the CA's key.
+    pub fn renew_expired(&self, from: &NodeId, body: &[u8]) -> Bytes {
+        let state = self.context.store.state();
+        let answer = match (state.members.get(from), serde_json::from_slice(body)) {
+            (Some(member), Ok(PeerCall::Sign { by, hosts, request }))
+                if member.has_membership()
+                    && !state.signs(member.kind)
+                    && hosts == [host_of(&member.addresses.peers)] =>
+            {
+                self.certificates.sign(from, &by, &hosts, &request)
+            }
+            _ => Err(format!("{from} is not a witness at that address, so it needs 'tanist join --renew'")),
         };
         serde_json::to_vec(&answer).unwrap_or_default().into()
     }

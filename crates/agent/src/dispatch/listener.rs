@@ -63,6 +63,10 @@ pub(crate) async fn serve_peers(
                 let dispatcher = dispatcher.clone();
                 reply(message.answer, async move { dispatcher.answer(&from, &body).await });
             }
+            MessageKind::Renewal => {
+                let dispatcher = dispatcher.clone();
+                reply(message.answer, async move { dispatcher.renew_expired(&from, &body) });
+            }
             MessageKind::Verifier => reply(message.answer, async move {
                 match api::hba::HbaRequest::from_bytes(&body) {
                     Some(request) => hba::answer(&config, &shared.snapshot().state, &request).await,

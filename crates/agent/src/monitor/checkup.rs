@@ -19,6 +19,7 @@ use super::initial_keys::InitialKeys;
 use crate::base::clock;
 use crate::base::periodic::ROUND;
 use crate::base::snapshot::{SharedSnapshot, Snapshot};
+use crate::security::expiries;
 
 const INTERVAL: Duration = Duration::from_secs(6);
 /// Limits the findings per error code, because every heartbeat includes them. `tanist doctor` lists them all.
@@ -39,6 +40,8 @@ pub async fn run(config: HostConfig, local: Arc<LocalServer>, shared: Arc<Shared
         block_in_place(|| {
             let ends = [&config.tls.cert, &config.tls.ca].map(|path| identity::ends_ms(path).ok());
             own.certificate_ends_ms = ends.into_iter().flatten().min();
+            own.expiries = expiries::read(&config);
+            shared.expiries.lock().clone_from(&own.expiries);
             own.free_bytes = diagnostics::free_bytes(&local.site().dir.pgdata()).ok();
         });
         let state =

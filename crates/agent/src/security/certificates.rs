@@ -22,7 +22,7 @@ use crate::base::clock;
 use crate::base::member_lock::MemberLock;
 use crate::base::paths::server_dir;
 use crate::base::snapshot::SharedSnapshot;
-use crate::rpc::{Fingerprint, PeerCall, call_agent};
+use crate::rpc::{Fingerprint, PeerCall, ask_for_renewal, call_agent};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay after a failed renewal.
@@ -52,7 +52,8 @@ impl CertificateManager {
                 match self.renew(None).await {
                     Ok(()) => logged.clear(),
                     Err(why) => {
-                        next = Instant::now() + RETRY_INTERVAL;
+                        next =
+                            Instant::now() + if self.has_expired() { POLL_INTERVAL } else { RETRY_INTERVAL };
                         if why != logged {
                             tracing::warn!(%why, "TAN0776: could not renew this host's certificate");
                         }
@@ -73,6 +74,10 @@ impl CertificateManager {
     fn is_due(&self) -> bool {
         let Ok((from, until)) = identity::validity_ms(&self.config.tls.cert) else { return false };
         clock::unix_ms().saturating_add(until.saturating_sub(from) / 3) > until && self.authority().is_ok()
+    }
+
+    fn has_expired(&self) -> bool {
+        identity::validity_ms(&self.config.tls.cert).is_ok_and(|(_, until)| until < clock::unix_ms())
     }
 
     /// The fingerprint of the CA that issued this host's certificate.
@@ -138,7 +143,13 @@ impl CertificateManager {
         let state = self.shared.state();
         let others = state.members.iter().filter(|(n, m)| **n != self.config.name && m.has_membership());
         for (node, member) in others.filter(|(_, m)| state.signs(m.kind)) {
-            match call_agent(&self.peers, &member.addresses.peers, &call).await {
+            let address = &member.addresses.peers;
+            let answer = if self.has_expired() {
+                ask_for_renewal(&self.peers, address, &call).await
+            } else {
+                call_agent(&self.peers, address, &call).await
+            };
+            match answer {
                 Ok(certificate) => return Ok(certificate),
                 Err(said) => why = format!("{node}: {said}"),
             }

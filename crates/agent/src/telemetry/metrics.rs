@@ -9,6 +9,7 @@ mod host;
 mod leader_changes;
 
 use api::NodeStats;
+use api::certificates::FileExpiry;
 use api::exposition::{MetricsFormat, MetricsPage};
 use api::proxies::ProxyStatus;
 use cluster::command::Kind;
@@ -21,6 +22,7 @@ pub struct MetricsInput<'a> {
     pub snapshot: &'a Snapshot,
     pub stats: &'a NodeStats,
     pub proxies: &'a [ProxyStatus],
+    pub expiries: &'a [FileExpiry],
 }
 
 impl MetricsInput<'_> {
@@ -35,7 +37,8 @@ impl MetricsInput<'_> {
 pub fn page(input: &MetricsInput<'_>, form: MetricsFormat) -> String {
     let labels = [("cluster", input.cluster), ("node", input.stats.node.as_str())];
     let mut page = MetricsPage::new("tanist_", form, &labels);
-    let status = input.snapshot.status();
+    let mut status = input.snapshot.status();
+    status.problems.extend(assess::proxy_warnings(input.proxies, clock::unix_ms()));
     cluster_state::write(&mut page, input, &status);
     backups::write(&mut page, &status.backups.unwrap_or_default(), clock::unix_ms());
     leader_changes::write(&mut page, &input.snapshot.state);

@@ -9,12 +9,38 @@ use crate::{ClusterFacts, Finding, HostFacts, Severity};
 const MONTH_MS: u64 = 30 * 86_400_000;
 const WEEK_MS: u64 = 7 * 86_400_000;
 
-/// Reports members whose certificate expires within 30 days.
+/// The one finding that `status` shows before it is critical, because its remedy can take weeks.
+pub const EXPIRING: &str = "TAN0776";
+
+/// Reports certificates and revocation lists that expire soon.
 pub fn expiring(facts: &ClusterFacts) -> Vec<Finding> {
+    let mut all = of_members(facts);
+    for (name, HostFacts { checkup, .. }) in &facts.hosts {
+        for file in checkup.expiries.iter().filter(|file| !file.setting.starts_with("tls.")) {
+            let Some(warning) = file.warning(checkup.answered_ms) else { continue };
+            let level = severity(file.ends_ms.saturating_sub(checkup.answered_ms));
+            let then = "Connections that depend on this file fail after it has expired.";
+            all.push(Finding::new(
+                EXPIRING,
+                level,
+                format!("on {name}, {warning}"),
+                then,
+                "replace the file",
+            ));
+        }
+    }
+    all
+}
+
+fn severity(left_ms: u64) -> Severity {
+    if left_ms < WEEK_MS { Severity::Critical } else { Severity::Warning }
+}
+
+/// Reports members whose own certificate, or its CA, expires within 30 days.
+fn of_members(facts: &ClusterFacts) -> Vec<Finding> {
     let finding = |(name, host): (&String, &HostFacts)| {
         let left = host.checkup.certificate_ends_ms?.saturating_sub(host.checkup.answered_ms);
         let when = if left == 0 { "has expired".to_string() } else { format!("expires in {}", span(left)) };
-        let level = if left < WEEK_MS { Severity::Critical } else { Severity::Warning };
         let fix = match left {
             0 => format!("run 'tanist member add {name}', then 'tanist join --renew' on that host"),
             _ => "run 'tanist certs rotate', with --authority if 'tanist certs show' lists the CA as \
@@ -24,8 +50,8 @@ pub fn expiring(facts: &ClusterFacts) -> Vec<Finding> {
         let fix = fix + "; with an external CA, install new certificate files";
         (left < MONTH_MS).then(|| {
             Finding::new(
-                "TAN0776",
-                level,
+                EXPIRING,
+                severity(left),
                 format!("the certificate of {name} or of its CA {when}"),
                 format!(
                     "Other agents reject an expired certificate, so {name} cannot vote, be promoted or \
@@ -79,6 +105,24 @@ mod tests {
         let found = fires(incomplete_rotation, "TAN0784", |f| set(f, true), |f| set(f, false));
         assert!(found[0].what.ends_with("n2") && found[0].fix.contains("--finish"), "{found:?}");
         assert!(found[1].what.ends_with("n3") && found[1].fix.contains("--secrets"), "{found:?}");
+    }
+
+    #[test]
+    fn status_reports_a_file_of_the_operator_weeks_ahead() {
+        let mut facts = crate::sample::healthy();
+        let now_ms = facts.host("n2").checkup.answered_ms;
+        for (warn_from_ms, count) in [(now_ms + 1, 0), (now_ms, 1)] {
+            let file = api::certificates::FileExpiry {
+                setting: "api.cert".into(),
+                ends_ms: now_ms + 3 * WEEK_MS,
+                warn_from_ms,
+            };
+            facts.host("n2").checkup.expiries = vec![file];
+            assert_eq!(
+                crate::examine_hosts(&facts).filter(|found| found.what.contains("api.cert")).count(),
+                count
+            );
+        }
     }
 
     #[test]

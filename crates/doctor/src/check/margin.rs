@@ -18,6 +18,7 @@ pub fn known(facts: &ClusterFacts) -> Vec<Finding> {
             "TAN0621" => {
                 (Severity::Warning, "The member cannot take part in a failover until it has joined.")
             }
+            "TAN0855" | "TAN0856" => (Severity::Warning, "Its clients will then have no database."),
             // Backups do not affect a failover.
             code if ("TAN1070"..="TAN1083").contains(&code) => (Severity::Warning, ""),
             _ => (Severity::Critical, ""),

@@ -28,6 +28,7 @@ mod versions;
 
 use crate::{ClusterFacts, Finding};
 
+pub use certificates::EXPIRING;
 pub use commits::weakens_commits;
 
 /// The facts that a check needs.

@@ -15,6 +15,7 @@ use wire::scram::Verifier;
 
 use super::password::Secret;
 use crate::base::hedged::first_success;
+use crate::topology::known_agents::KnownAgents;
 
 /// How long a fetched verifier is cached.
 pub const CACHE_TTL: Duration = Duration::from_secs(5);
@@ -37,7 +38,7 @@ type Answers = BTreeMap<String, (Instant, Option<Secret>)>;
 #[derive(Clone)]
 pub struct VerifierCache {
     identity: peers::Identity,
-    agents: Vec<String>,
+    agents: Arc<KnownAgents>,
     cached: Arc<Mutex<Answers>>,
     /// The connection to the primary's agent. All threads share it, because an agent accepts few connections.
     primary: Arc<tokio::sync::Mutex<VerifierConnection>>,
@@ -48,7 +49,7 @@ pub struct VerifierCache {
 
 impl VerifierCache {
     #[must_use]
-    pub fn new(identity: peers::Identity, agents: Vec<String>) -> Self {
+    pub fn new(identity: peers::Identity, agents: Arc<KnownAgents>) -> Self {
         Self { identity, agents, cached: Arc::default(), primary: Arc::default(), turn: Arc::default() }
     }
 
@@ -94,8 +95,9 @@ impl VerifierCache {
         }
         let requests = self
             .agents
-            .iter()
-            .map(|agent| fetch_verifier(self.identity.clone(), agent.clone(), user.to_string()))
+            .all()
+            .into_iter()
+            .map(|agent| fetch_verifier(self.identity.clone(), agent, user.to_string()))
             .collect();
         let asked = Instant::now();
         let answer = first_success(requests).await;
@@ -172,7 +174,7 @@ mod tests {
         authority.issue_to_proxy(&name).unwrap().save_as(dir.path(), "proxy").unwrap();
         let [ca, cert, key] = ["ca.crt", "proxy.crt", "proxy.key"].map(|file| dir.path().join(file));
         std::fs::write(&ca, authority.certificate()).unwrap();
-        let nobody = VerifierCache::new(peers::Identity::load(&ca, &cert, &key).unwrap(), Vec::new());
+        let nobody = VerifierCache::new(peers::Identity::load(&ca, &cert, &key).unwrap(), Arc::default());
         let log_in = || {
             let mut login = Box::pin(nobody.wait_for("shop", Duration::from_secs(3600)));
             login.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending().then_some(login)

@@ -7,10 +7,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use api::certificates::FileExpiry;
 use api::proxies::{PinnedClients, ProxyStatus};
+use peers::Contents::{Authorities, Chain, RevocationLists};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::admin::tally;
+use crate::config::Config;
 use crate::config::target::Target;
 use crate::reactor::Reactor;
 use crate::reload::member;
@@ -20,6 +23,7 @@ use crate::topology::routing::RouteRequest;
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A report is sent at least once in this many checks.
 const CHECKS_PER_REPORT: u32 = 5;
+const CHECKS_PER_FILE_READ: u32 = 50;
 /// The maximum number of groups of pinned clients in a report, which keeps it well below the 4 kB that agents
 /// accept.
 const GROUPS_MAX: usize = 6;
@@ -35,16 +39,38 @@ pub async fn report_status(reactor: Rc<Reactor>) {
     let mut looks = interval(CHECK_INTERVAL);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut held = false;
+    let mut expiries = Vec::new();
     for look in 0u32.. {
         looks.tick().await;
+        if look % CHECKS_PER_FILE_READ == 0 {
+            expiries = read_expiries(&reactor.config);
+        }
         let holds = holds(&reactor, Target::Primary, reactor.config.pool.lag_ms_max);
         // Report on every check while clients must wait for a primary, once more afterward, and otherwise
         // periodically.
         if holds || held || look % CHECKS_PER_REPORT == 0 {
-            subscriber.set_presence(&presence(&reactor).await);
+            let agents_outdated = subscriber.agents.are_outdated();
+            subscriber.set_presence(&ProxyStatus {
+                expiries: expiries.clone(),
+                agents_outdated,
+                ..presence(&reactor).await
+            });
         }
         held = holds;
     }
+}
+
+/// The cluster's CA is left to the members, which report it.
+fn read_expiries(config: &Config) -> Vec<FileExpiry> {
+    let cluster = config.cluster.as_ref();
+    let tls = config.tls.as_ref();
+    FileExpiry::read_all(&[
+        ("cluster.cert", cluster.map(|cluster| &cluster.cert), Chain),
+        ("cluster.server_ca", cluster.and_then(|cluster| cluster.server_ca.as_ref()), Authorities),
+        ("tls.cert", tls.map(|tls| &tls.cert), Chain),
+        ("tls.client_ca", tls.and_then(|tls| tls.client_ca.as_ref()), Authorities),
+        ("tls.client_crl", tls.and_then(|tls| tls.client_crl.as_ref()), RevocationLists),
+    ])
 }
 
 async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {

@@ -21,6 +21,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::hba_source::HbaSource;
+use super::known_agents::KnownAgents;
 use super::leases::Leases;
 
 /// The initial and maximum delay between attempts to connect to an agent.
@@ -53,6 +54,7 @@ pub struct TopologySubscriber {
     presence: watch::Sender<Bytes>,
     leases: Arc<Leases>,
     hba: Arc<HbaSource>,
+    pub(crate) agents: Arc<KnownAgents>,
     task: JoinHandle<()>,
 }
 
@@ -71,6 +73,7 @@ impl TopologySubscriber {
         let (merged_tx, merged) = watch::channel(Arc::default());
         let (reports_tx, reports_rx) = mpsc::channel(REPORTS_MAX);
         let given = agents.iter().cloned().collect();
+        let agents = Arc::new(KnownAgents::load(&identity, agents));
         let leases = Arc::<Leases>::default();
         let hba = Arc::new(HbaSource::new(identity.clone()));
         let watcher = AgentWatcher {
@@ -84,9 +87,20 @@ impl TopologySubscriber {
             presence: presence_rx,
         };
         let (connections, heard) = Default::default();
-        let merger =
-            ReportMerger { watcher, given, connections, heard, merged: merged_tx, regressed_since: None };
-        Self { merged, drained, presence, leases, hba, task: tokio::spawn(merger.run(reports_rx)) }
+        let merger = ReportMerger {
+            watcher,
+            given,
+            known: agents.clone(),
+            connections,
+            heard,
+            merged: merged_tx,
+            regressed_since: None,
+        };
+        let storing = agents.clone().keep_stored();
+        let task = tokio::spawn(async {
+            tokio::join!(storing, merger.run(reports_rx));
+        });
+        Self { merged, drained, presence, leases, hba, agents, task }
     }
 
     /// The merged view. Receivers are notified only of routing changes; ages and lags are updated silently.
@@ -139,6 +153,7 @@ struct ReportMerger {
     /// The template that is cloned for each agent and given that agent's address.
     watcher: AgentWatcher,
     given: BTreeSet<String>,
+    known: Arc<KnownAgents>,
     connections: BTreeMap<String, AgentConnection>,
     heard: BTreeMap<NodeId, (Routes, Instant)>,
     merged: watch::Sender<Arc<MergedRoutes>>,
@@ -218,14 +233,18 @@ impl ReportMerger {
             .filter(|(a, _)| self.given.contains(*a))
             .filter_map(|(_, l)| l.agent.clone())
             .collect();
-        let others = merged.members.iter().filter(|m| !m.agent.is_empty() && !reached.contains(&m.name));
-        let wanted: BTreeSet<String> =
-            self.given.iter().cloned().chain(others.map(|m| m.agent.clone())).collect();
-        self.connections.retain(|address, _| wanted.contains(address));
-        // Discard the reports of removed members.
-        if !merged.members.is_empty() {
+        let members = || merged.members.iter().filter(|m| !m.agent.is_empty());
+        let mut wanted = self.given.clone();
+        if merged.members.is_empty() {
+            wanted.extend(self.known.all());
+        } else {
+            wanted.extend(members().filter(|m| !reached.contains(&m.name)).map(|m| m.agent.clone()));
+            let is_obsolete = members().all(|m| !reached.contains(&m.name));
+            self.known.set_members(members().map(|m| m.agent.clone()).collect(), is_obsolete);
+            // Discard the reports of removed members.
             self.heard.retain(|name, _| merged.members.iter().any(|m| m.name == *name));
         }
+        self.connections.retain(|address, _| wanted.contains(address));
         for address in wanted {
             if self.connections.len() < AGENTS_MAX && !self.connections.contains_key(&address) {
                 let watcher = AgentWatcher { address: address.clone(), ..self.watcher.clone() };

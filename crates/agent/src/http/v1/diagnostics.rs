@@ -29,7 +29,7 @@ use crate::base::paths::{pgdata, server_dir};
 use crate::base::sizing::{is_sizable, memory_scope};
 use crate::http::ApiState;
 use crate::http::reply::{HttpResult, Request, problem};
-use crate::security::{client_ca, server_tls};
+use crate::security::{client_ca, expiries, server_tls};
 
 /// How long a request waits for a running checkup to end.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -125,6 +125,7 @@ fn unknown(what: &str, why: impl ToString) -> Diagnostics {
 /// Merges the result of one check. Different checks fill different fields.
 fn add(all: &mut Diagnostics, part: Diagnostics) {
     all.certificate_ends_ms = all.certificate_ends_ms.or(part.certificate_ends_ms);
+    all.expiries.extend(part.expiries);
     all.authorities.extend(part.authorities);
     all.free_bytes = all.free_bytes.or(part.free_bytes);
     all.memory_bytes = all.memory_bytes.or(part.memory_bytes);
@@ -139,7 +140,7 @@ fn add(all: &mut Diagnostics, part: Diagnostics) {
 
 /// Checks the certificates, the memory and the free disk space.
 async fn host(config: HostConfig) -> Diagnostics {
-    let mut found = Diagnostics::default();
+    let mut found = Diagnostics { expiries: expiries::read(&config), ..Diagnostics::default() };
     let ends = [&config.tls.cert, &config.tls.ca].map(|path| identity::ends_ms(path));
     match ends {
         [Ok(own), Ok(ca)] => found.certificate_ends_ms = Some(own.min(ca)),

@@ -49,7 +49,9 @@ pub(crate) async fn metrics(State(api): State<ApiState>, headers: HeaderMap) -> 
     let stats = api.stats.node_stats().await;
     let form = MetricsFormat::wanted(headers.get(ACCEPT).and_then(|v| v.to_str().ok()));
     let (snapshot, proxies) = (&api.shared.aged(), &api.shared.proxy_statuses());
-    let input = MetricsInput { cluster: &api.config.cluster, snapshot, stats: &stats, proxies };
+    let expiries = api.shared.expiries.lock().clone();
+    let input =
+        MetricsInput { cluster: &api.config.cluster, snapshot, stats: &stats, proxies, expiries: &expiries };
     ([(CONTENT_TYPE, form.content_type())], page(&input, form)).into_response()
 }
 

@@ -18,6 +18,28 @@ pub(super) fn write(page: &mut MetricsPage, input: &MetricsInput<'_>, status: &S
     let codes: std::collections::BTreeSet<&str> = status.problems.iter().map(|p| p.code.as_str()).collect();
     codes.iter().for_each(|code| page.value("problem", &[("code", code)], 1));
     proxies(page, input.proxies);
+    expiries(page, input);
+}
+
+fn expiries(page: &mut MetricsPage, input: &MetricsInput<'_>) {
+    let name = "certificate_expiry_time_seconds";
+    page.family(
+        name,
+        "gauge",
+        "Expiry of each certificate and revocation list of this member, in Unix seconds.",
+    );
+    for file in input.expiries {
+        page.value(name, &[("setting", &file.setting)], seconds(file.ends_ms));
+    }
+    let name = "subscriber_certificate_expiry_time_seconds";
+    page.family(name, "gauge", "The same for each standalone proxy.");
+    for proxy in input.proxies {
+        for file in &proxy.expiries {
+            let labels =
+                [("proxy", proxy.name.as_str()), ("listens", &proxy.listens), ("setting", &file.setting)];
+            page.value(name, &labels, seconds(file.ends_ms));
+        }
+    }
 }
 
 fn proxies(page: &mut MetricsPage, all: &[ProxyStatus]) {

@@ -110,9 +110,17 @@ fn stats() -> NodeStats {
 }
 
 fn whole(form: MetricsFormat) -> String {
-    let proxy =
-        ProxyStatus { name: "app1".into(), clients: 40, held: 12, wait_ms: 300, ..Default::default() };
-    let input = MetricsInput { cluster: "shop", snapshot: &snapshot(), stats: &stats(), proxies: &[proxy] };
+    let expiries = &[FileExpiry { setting: "tls.cert".into(), ends_ms: 1, warn_from_ms: u64::MAX }];
+    let proxy = ProxyStatus {
+        expiries: expiries.into(),
+        name: "app1".into(),
+        clients: 40,
+        held: 12,
+        wait_ms: 300,
+        ..Default::default()
+    };
+    let input =
+        MetricsInput { cluster: "shop", snapshot: &snapshot(), stats: &stats(), proxies: &[proxy], expiries };
     page(&input, form)
 }
 
@@ -122,7 +130,7 @@ fn witness_exports_no_postgres_up_metric() {
     let up = |snapshot: &Snapshot| {
         let stats = NodeStats { node: "n3".to_string(), ..NodeStats::default() };
         let text = page(
-            &MetricsInput { cluster: "shop", snapshot, stats: &stats, proxies: &[] },
+            &MetricsInput { cluster: "shop", snapshot, stats: &stats, proxies: &[], expiries: &[] },
             MetricsFormat::Text,
         );
         text.lines().find_map(|l| l.strip_prefix("tanist_postgres_up")).map(|l| l.ends_with(" 1"))
