@@ -143,7 +143,7 @@ tests:
   - name: repeated failovers, a delayed agent and an unknown commit outcome
     interval: 15s
     input_series:
-      - { series: 'tanist_elections_total{cluster="shop",node="n1"}', values: '9x20 10x20 11x20 12x20 13x100' }
+      - { series: 'tanist_recent_failovers{cluster="shop",node="n1"}', values: '0x20 1x20 2x20 3x20 4x100' }
       - { series: 'tanist_agent_late_turns_total{cluster="shop",node="n1"}', values: '0+1x200' }
       - { series: 'tanist_proxy_commits_settled_total{cluster="shop",instance="a:9187",fate="unknown"}', values: '0x80 1x100' }
     promql_expr_test:
@@ -236,3 +236,14 @@ tests:
         exp_samples:
           - { labels: '{alertname="TanistCertificateExpires"}', value: 1 }
           - { labels: '{alertname="TanistProxyCannotRestart"}', value: 1 }
+
+  - name: many switchovers, after which a delayed standby does not stream
+    interval: 1m
+    input_series:
+      - { series: 'tanist_elections_total{cluster="shop",node="n1"}', values: '1+1x60' }
+      - { series: 'tanist_recent_failovers{cluster="shop",node="n1"}', values: '0x60' }
+      - { series: 'tanist_role{cluster="shop",node="n1",role="leader"}', values: '1x60' }
+      - { series: 'tanist_member_state{cluster="shop",node="n1",member="n4",role="standby",state="catching-up"}', values: '1x60' }
+      - { series: 'tanist_member_may_lag{cluster="shop",node="n1",member="n4"}', values: '1x60' }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 40m }

@@ -61,6 +61,7 @@ groups:
           max by (cluster, member) (
             tanist_member_state{role="standby", state!~"streaming|cloning|rewinding"}
             and on (cluster, node) (tanist_role{role="leader"} == 1 or tanist_phase{phase="following"} == 1)
+            unless on (cluster, node, member) tanist_member_may_lag == 1
           ) == 1
         for: 10m
         labels:
@@ -111,7 +112,7 @@ groups:
             network between the hosts (port 8009 by default). The primary may still accept writes.
 
       - alert: TanistFlapping
-        expr: max by (cluster) (increase(tanist_elections_total[30m])) > 3.5
+        expr: max by (cluster) (tanist_recent_failovers) >= 4
         labels:
           severity: critical
         annotations:

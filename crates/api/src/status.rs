@@ -111,6 +111,9 @@ pub struct BackupSummary {
     pub verify_duration_ms: Option<u64>,
     /// The part of that test that restored the files and replayed the WAL, in milliseconds; null if unknown.
     pub restore_duration_ms: Option<u64>,
+    /// Whether the first backup after a major upgrade is in progress. No later commit can be restored until it ends.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_upgrade_backup: bool,
 }
 
 /// Status of the responding agent's connection to etcd.

@@ -48,6 +48,7 @@ pub fn add_backups(
         last_verified_ms: test.map(|success| success.at_ms),
         verify_duration_ms: test.map(|success| success.duration_ms),
         restore_duration_ms: test.and_then(|success| success.details.as_ref()?.restore_ms),
+        awaits_upgrade_backup: awaits_upgrade_backup(state),
     });
     let waiting = fresh().filter(|report| needs_restart(report)).map(|report| &report.member.node).join(", ");
     let is_blocked = archive.is_none() && primary.is_some_and(needs_restart);
@@ -62,11 +63,27 @@ pub fn add_backups(
     if let Some(primary) = primary.filter(|_| status.has_open_primary()) {
         status.problems.extend(archiving(state, &primary.member.node, archive, now_ms));
     }
-    status.problems.extend(state.backups.broken_chain.as_deref().map(broken_chain));
+    if awaits_upgrade_backup(state) {
+        status.remaining_work.push(
+            "Wait for the running backup. Commits since the upgrade cannot be restored without it.".into(),
+        );
+    } else {
+        status.problems.extend(state.backups.broken_chain.as_deref().map(broken_chain));
+    }
     for job in [Job::Backup, Job::Verify] {
         status.problems.extend(failed(state, job).or_else(|| overdue(state, job, now_ms)));
         status.problems.extend(findings(state, job));
     }
+}
+
+/// Whether the backup that a major upgrade has requested is still running, and has not failed.
+fn awaits_upgrade_backup(state: &ClusterState) -> bool {
+    let job = &state.backups.backup;
+    let last_ms = job.last_success.as_ref().map_or(0, |success| success.at_ms);
+    state.backups.broken_chain.is_some()
+        && job.run.is_some()
+        && job.last_failure.is_none()
+        && state.epochs.last().is_some_and(|epoch| epoch.plan.purpose.is_upgrade() && last_ms < epoch.at_ms)
 }
 
 /// The problem for a repository whose newest WAL cannot be restored for the reason `why`.

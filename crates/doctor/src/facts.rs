@@ -94,6 +94,10 @@ impl ClusterFacts {
         self.status.leader.as_deref() == Some(name)
     }
 
+    pub(crate) fn is_delayed(&self, name: &str) -> bool {
+        self.followers().any(|member| member.name == name && member.tags.contains_key("delay_s"))
+    }
+
     /// The standbys in the status, whether they answered or not.
     pub(crate) fn followers(&self) -> impl Iterator<Item = &MemberStatus> {
         self.status.members.iter().filter(|m| m.role == "standby")

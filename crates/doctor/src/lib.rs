@@ -131,6 +131,19 @@ mod tests {
     }
 
     #[test]
+    fn a_delayed_standby_may_have_old_passwords_and_higher_limits() {
+        let mut facts = healthy();
+        facts.server("n3").settings.get_mut("max_connections").unwrap().running = "500".into();
+        for login in facts.hosts.values_mut().flat_map(|host| &mut host.checkup.logins) {
+            login.wrong_password = login.at == "n3";
+        }
+        let has = |facts: &ClusterFacts, code| examine(facts).findings.iter().any(|found| found.code == code);
+        assert!(has(&facts, "TAN0753") && has(&facts, "TAN0754"));
+        facts.status.members[2].tags.insert("delay_s".into(), "3600".into());
+        assert!(!has(&facts, "TAN0753") && !has(&facts, "TAN0754"));
+    }
+
+    #[test]
     fn findings_are_sorted_by_severity() {
         let mut facts = healthy();
         facts.host("n3").checkup.agent = "0.0.9".to_string();

@@ -41,7 +41,7 @@ pub fn page(input: &MetricsInput<'_>, form: MetricsFormat) -> String {
     status.problems.extend(assess::proxy_warnings(input.proxies, clock::unix_ms()));
     cluster_state::write(&mut page, input, &status);
     backups::write(&mut page, &status.backups.unwrap_or_default(), clock::unix_ms());
-    leader_changes::write(&mut page, &input.snapshot.state);
+    leader_changes::write(&mut page, &input.snapshot.state, clock::unix_ms());
     host::write(&mut page, input.stats, input.has_server());
     page.end()
 }

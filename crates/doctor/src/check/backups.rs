@@ -4,6 +4,9 @@ use crate::{ClusterFacts, Finding};
 
 /// Reports a broken backup chain: recovery cannot reach the newest archived WAL from any backup.
 pub fn chain(facts: &ClusterFacts) -> Vec<Finding> {
+    if facts.before.backups.as_ref().is_some_and(|backups| backups.awaits_upgrade_backup) {
+        return Vec::new();
+    }
     let broken = facts.repository().and_then(|(_, list)| list.broken_chain.as_deref());
     let finding = |why: &str| {
         let problem = assess::broken_chain(why);

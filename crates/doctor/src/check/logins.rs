@@ -13,6 +13,8 @@ pub fn logins(facts: &ClusterFacts) -> Vec<Finding> {
         .iter()
         .flat_map(|(from, host)| host.checkup.logins.iter().map(move |l| (from.as_str(), l)))
         .filter(|(_, l)| up(&l.at))
+        // A delayed standby keeps the old passwords until it replays their rotation, at the latest when it is promoted.
+        .filter(|(_, l)| !(l.wrong_password && facts.is_delayed(&l.at)))
         .collect();
     let mut roles: Vec<&str> = tried.iter().map(|(_, l)| l.role.as_str()).collect();
     roles.sort_unstable();

@@ -53,7 +53,10 @@ pub fn uneven(facts: &ClusterFacts) -> Vec<Finding> {
 
 fn uneven_in(facts: &ClusterFacts, name: &str) -> Vec<Finding> {
     let all: Vec<MemberSetting<'_>> = facts.members().filter_map(|m| MemberSetting::of(m, name)).collect();
-    let lacks = all.iter().filter_map(|has| has.lacks_most(&all));
+    // A delayed standby has to keep a higher value until it replays the change.
+    let current = facts.members().filter(|m| !facts.is_delayed(m.name));
+    let current: Vec<MemberSetting<'_>> = current.filter_map(|m| MemberSetting::of(m, name)).collect();
+    let lacks = all.iter().filter_map(|has| has.lacks_most(&current));
     // The primary needs no extra restart, because it restarts anyway before it becomes a standby.
     let lacks = lacks.filter(|l| !(l.needs_only_restart && facts.is_primary(l.member.name)));
     let lacks: Vec<SettingShortfall<'_>> = lacks.collect();

@@ -10,6 +10,7 @@ use cluster::{ClusterState, NodeId, Reason, Term};
 
 use super::seconds;
 
+const RECENT_MS: u64 = 30 * 60_000;
 /// Every reason for which a term begins.
 const REASONS: [&str; 5] = ["planned", "resigned", "missed", "operator", "stuck"];
 
@@ -35,13 +36,23 @@ struct CompletedLeaderChange<'a> {
     opened: u64,
 }
 
-pub(super) fn write(page: &mut MetricsPage, state: &ClusterState) {
+pub(super) fn write(page: &mut MetricsPage, state: &ClusterState, now_ms: u64) {
     let elections = state.trimmed.elections + state.elections.len();
     page.one(
         "elections_total",
         "counter",
         "Elections since the cluster was created. Use this to count primary changes over time.",
         elections,
+    );
+    let recent =
+        state.history.iter().filter(|event| now_ms.abs_diff(event.at_ms) < RECENT_MS).filter_map(began);
+    let failovers = recent
+        .filter(|(trigger, _)| !matches!(trigger, Trigger::HandedOver { .. } | Trigger::Operator { .. }));
+    page.one(
+        "recent_failovers",
+        "gauge",
+        "Automatic failovers that began in the last 30 minutes.",
+        failovers.count(),
     );
     let triggers: Vec<&str> = state.history.iter().filter_map(began).map(|(t, _)| reason(t)).collect();
     let help = "Primary changes in the retained history: `planned` (switchover), `resigned` (PostgreSQL \
