@@ -187,7 +187,13 @@ impl Error {
     /// touched.
     #[must_use]
     pub fn is_storage_fault(&self) -> bool {
-        matches!(self, Self::NoRoom { .. } | Self::BadVolume { .. } | Self::TablespaceTaken { .. })
+        matches!(
+            self,
+            Self::NoRoom { .. }
+                | Self::TooMuchWal { .. }
+                | Self::BadVolume { .. }
+                | Self::TablespaceTaken { .. }
+        )
     }
 
     /// Returns a function that adds the failed operation and its path to an I/O error.

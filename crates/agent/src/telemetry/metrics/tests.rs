@@ -110,7 +110,8 @@ fn stats() -> NodeStats {
 }
 
 fn whole(form: MetricsFormat) -> String {
-    let expiries = &[FileExpiry { setting: "tls.cert".into(), ends_ms: 1, warn_from_ms: u64::MAX }];
+    let expiries =
+        &[api::certificates::FileExpiry { setting: "tls.cert".into(), ends_ms: 1, warn_from_ms: u64::MAX }];
     let proxy = ProxyStatus {
         expiries: expiries.into(),
         name: "app1".into(),
