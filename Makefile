@@ -2,7 +2,7 @@
 # The longer scripts are in tools/.
 
 # soak-fuzz is last, because it saves a failing input in the work tree, after which nothing is recorded.
-SOAK = soak-simulator soak-conformance soak-proxy soak-versions soak-e2e soak-guides soak-containers soak-rds soak-packages soak-fuzz
+SOAK = soak-simulator soak-conformance soak-proxy soak-versions soak-e2e soak-life soak-guides soak-containers soak-rds soak-packages soak-fuzz
 # Each of these runs the recipe run-TARGET, and records the result in docs/internals/soak.md.
 RECORDED = $(SOAK) test-kubernetes test-arm64
 
@@ -90,7 +90,12 @@ run-soak-versions: ## run clusters on PostgreSQL 11 to 18
 
 run-soak-e2e: ## run the slow end-to-end tests
 	@tools/install test-all
-	@$(ON_DISK) cargo test --locked --package e2e -- --test-threads 1 ::soak_
+	@$(ON_DISK) cargo test --locked --package e2e -- --test-threads 1 ::soak_ --skip life::
+
+run-soak-life: ## take three clusters through 100 operations and faults, and 12 years
+	@tools/install test-all
+	@for seed in 1 2 3; do \
+		TANIST_E2E_SEED=$$seed $(ON_DISK) cargo test --locked --package e2e -- --nocapture life::soak_ || exit; done
 
 run-soak-guides: ## run the slow guides of the manual
 	@tools/install test-all

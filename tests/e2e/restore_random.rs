@@ -3,7 +3,6 @@
 //! `TANIST_E2E_SEED` selects another sequence.
 
 use std::collections::BTreeSet;
-use std::hash::{DefaultHasher, Hasher as _};
 
 use playground::layout::PlannedNode;
 use tokio_postgres::Client;
@@ -12,6 +11,7 @@ use crate::backups::commands::json;
 use crate::backups::source::{quiet_cluster, sql, wait_until_continuous};
 use crate::harness::{TestCluster, run_test, try_local_sql, wait_until};
 use crate::proxy::client;
+use crate::random::Random;
 use crate::restore_in_place::{back_up_orders, restore};
 
 const SESSIONS: u64 = 3;
@@ -31,15 +31,6 @@ fn every_member_has_the_rows_of_a_random_target() {
 #[test]
 fn soak_every_member_has_the_rows_of_each_of_many_random_targets() {
     run_test(restore_at_random("in-place-randoms", 2, 8));
-}
-
-struct Random(DefaultHasher);
-
-impl Random {
-    fn below(&mut self, limit: u64) -> u64 {
-        self.0.write_u8(0);
-        self.0.finish() % limit
-    }
 }
 
 /// An open transaction, with the batches that it has deleted or inserted.
@@ -68,9 +59,8 @@ impl Transaction {
 }
 
 async fn restore_at_random(name: &str, default_seed: u64, rounds: u64) {
-    let seed = std::env::var("TANIST_E2E_SEED").map_or(default_seed, |seed| seed.parse().unwrap());
-    let mut random = Random(DefaultHasher::new());
-    random.0.write_u64(seed);
+    let mut random = Random::new(default_seed);
+    let seed = random.seed;
     let (cluster, repository) = quiet_cluster(name).await;
     back_up_orders(&cluster, &repository).await;
     let create = format!(

@@ -155,3 +155,42 @@ fn a_mounted_data_directory_is_cloned_in_place_and_only_if_there_is_room() {
         drop(mount);
     });
 }
+
+#[test]
+fn a_clone_drops_its_rate_limit_before_wal_fills_the_volume() {
+    if !require_root("a clone onto a small volume") {
+        return;
+    }
+    run_test(async {
+        let cluster = TestCluster::begin("busy-clone", 3).await;
+        let primary = cluster.leader().await;
+        let standby = cluster.standby().await;
+        let dir = cluster.stage.plan.node_dir(&standby);
+        // The limited clone would take a minute.
+        local_sql(
+            &cluster,
+            &primary,
+            "CREATE TABLE wide WITH (fillfactor = 10) AS SELECT generate_series(1, 110000)",
+        );
+        tanist(&cluster, &["settings", "set", "clone_rate_mb=1"]);
+        cluster.stage.stop(&standby);
+        fs::remove_dir_all(dir.join("pgdata")).unwrap();
+        let mount = Mount::new(dir.join("pgdata"));
+        mount.leave_free(300);
+        cluster.stage.start(&standby).unwrap();
+        let log = || fs::read_to_string(dir.join("tanist.log")).unwrap();
+        let is_unlimited = || {
+            local_sql(
+                &cluster,
+                &primary,
+                "SELECT pg_logical_emit_message(true, '', repeat('x', 2000000)), pg_sleep(0.1)",
+            );
+            log().contains("without clone_rate_mb")
+        };
+        wait_until(is_unlimited, "the clone to start again").await;
+        wait_until_streaming(&cluster, &standby).await;
+        assert!(!log().contains("No space left"), "{}", log());
+        cluster.end().await;
+        drop(mount);
+    });
+}

@@ -1,0 +1,44 @@
+//! One cluster through years of operations and faults, with backups, a standalone proxy, a delayed standby, a witness
+//! and a logical consumer. Everything is checked after each step.
+
+mod checks;
+mod clock;
+mod hosts;
+mod steps;
+
+use self::hosts::Life;
+use self::steps::{ROUTINE, Step};
+use crate::harness::run_test;
+use crate::random::Random;
+
+#[test]
+fn a_short_life_outlasts_its_hosts_and_certificates() {
+    run_test(live("life", Random::new(1), vec![Step::ReplaceAllHosts, Step::Years(12), Step::LoseHost]));
+}
+
+/// `TANIST_E2E_STEPS` sets the length. A life shorter than 30 steps takes its 12 years at once.
+#[test]
+fn soak_a_long_life_spans_twelve_years() {
+    let count = std::env::var("TANIST_E2E_STEPS").map_or(100, |count| count.parse().unwrap());
+    let mut random = Random::new(1);
+    let mut all = if count < 30 { vec![Step::Years(12)] } else { vec![Step::Years(1); 12] };
+    all.extend([Step::ReplaceAllHosts, Step::Upgrade]);
+    all.extend(ROUTINE.iter().cycle().take(count - all.len()));
+    all.sort_by_cached_key(|_| random.below(u64::MAX));
+    run_test(live("long-life", random, all));
+}
+
+async fn live(name: &str, random: Random, all: Vec<Step>) {
+    let began = std::time::Instant::now();
+    let mut life = Life::begin(name, random).await;
+    checks::settle(&life).await;
+    for (number, step) in (1..).zip(all) {
+        println!("seed {}, step {number} at {:.0?}: {step:?}", life.random.seed, began.elapsed());
+        life.start_load().await;
+        steps::take(&mut life, step).await;
+        life.cluster.writes_flow().await;
+        life.stop_load().await;
+        checks::settle(&life).await;
+        checks::verify(&mut life).await;
+    }
+}

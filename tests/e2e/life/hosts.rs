@@ -1,0 +1,145 @@
+//! The cluster whose life is tested: its changing hosts, its clients and its logical consumer.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::time::Duration;
+
+use checker::History;
+use cluster::NodeId;
+use cluster::command::Kind;
+use drill::load::{CLIENTS, Pace};
+use playground::layout::PlannedNode;
+
+use super::clock::Calendar;
+use crate::backups::commands::{json, limited, stdout};
+use crate::backups::repository::Repository;
+use crate::backups::source::{command, enable};
+use crate::harness::{TestCluster, local_sql, tanist};
+use crate::operations::release;
+use crate::random::Random;
+
+pub const CREATE_SLOT: &str = "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding');";
+const DECODE: &str = r"SELECT array_to_string(regexp_match(data, ':(\d+) .*:(\d+)'), ' ')
+    FROM pg_logical_slot_get_changes('cdc', NULL, NULL) WHERE data LIKE 'table public.ledger: INSERT%'";
+
+/// A member's role is the first letter of its name.
+#[derive(Clone, Copy, PartialEq)]
+#[repr(u8)]
+pub enum Role {
+    Candidate = b'n',
+    Delayed = b'd',
+    Witness = b'w',
+}
+
+pub struct Life {
+    pub cluster: TestCluster,
+    pub calendar: Calendar,
+    pub random: Random,
+    /// The writes of all loads that have ended.
+    pub history: History,
+    /// The client and the sequence number of each row that the consumer has received.
+    pub decoded: BTreeSet<(u32, u64)>,
+    hosts: u32,
+    loads: u32,
+}
+
+impl Life {
+    pub async fn begin(name: &str, random: Random) -> Self {
+        let calendar = Calendar::new(name);
+        let mut cluster = TestCluster::begin_with(name, |options| {
+            options.nodes = Some(2);
+            options.binary = Some(calendar.program.clone());
+            // The oldest supported pgBackRest can archive this version and the next.
+            options.pg_bin = Some(release("14"));
+        })
+        .await;
+        cluster.load.take().unwrap().finish().await;
+        let repository = Repository::directory(&cluster.stage.plan, "repository");
+        // Up to ten members share the processors here.
+        enable(&cluster, &repository, &["wal_level=logical", "failure_detection_ms=5000"]).await;
+        local_sql(&cluster, &cluster.leader().await, CREATE_SLOT);
+        let history = History { operations: Vec::new() };
+        let mut life =
+            Self { cluster, calendar, random, history, decoded: BTreeSet::new(), hosts: 2, loads: 0 };
+        life.add_host(Role::Candidate);
+        life.add_host(Role::Delayed);
+        life
+    }
+
+    pub fn members(&self, role: Role) -> Vec<PlannedNode> {
+        let all = self.cluster.stage.plan.nodes.iter();
+        all.filter(|node| node.name.as_str().starts_with(char::from(role as u8))).cloned().collect()
+    }
+
+    /// Joins a host under a new name, as the manual describes it.
+    pub fn add_host(&mut self, role: Role) -> PlannedNode {
+        self.hosts += 1;
+        let name = NodeId::new(&format!("{}{}", char::from(role as u8), self.hosts)).unwrap();
+        let (kind, options): (_, &[&str]) = match role {
+            Role::Candidate => (Kind::Data, &[]),
+            Role::Delayed => (Kind::Data, &["--delay", "2s"]),
+            Role::Witness => (Kind::Witness, &["--witness"]),
+        };
+        let added = json(command(&self.cluster, &[&["member", "add", name.as_str()], options].concat()));
+        let port = test_support::reserve_ports(3);
+        let node = PlannedNode {
+            name,
+            kind,
+            address: "127.0.0.1".into(),
+            api: port,
+            peers: port + 1,
+            postgres: port + 2,
+        };
+        let plan = &mut self.cluster.stage.plan;
+        let mut join = limited(&plan.binary);
+        join.args([
+            "join",
+            "--no-proxy",
+            "--address",
+            &node.address,
+            "--token",
+            added["token"].as_str().unwrap(),
+        ]);
+        join.arg("--dir").arg(plan.node_dir(&node)).arg("--data-dir").arg(plan.node_dir(&node));
+        let ports = [("api", node.api), ("peers", node.peers), ("pg", node.postgres)];
+        join.args(ports.map(|(of, port)| format!("--{of}-port={port}")));
+        stdout(join.arg("--pg-bin").arg(&plan.pg_bin));
+        plan.nodes.push(node.clone());
+        self.cluster.stage.start(&node).unwrap();
+        node
+    }
+
+    pub async fn remove_host(&mut self, node: &PlannedNode) {
+        tanist(&self.cluster, &["member", "remove", node.name.as_str(), "--yes"]);
+        let plan = &mut self.cluster.stage.plan;
+        plan.nodes.sort_by_key(|other| other == node);
+        fs::remove_file(plan.token_file()).unwrap();
+        std::os::unix::fs::symlink(plan.token_file_of(&plan.nodes[0]), plan.token_file()).unwrap();
+        self.cluster
+            .wait_until("the removal", |s| s.members.iter().all(|m| m.name != node.name.as_str()))
+            .await;
+        self.cluster.stage.stop(node);
+        self.cluster.stage.plan.nodes.pop();
+    }
+
+    /// Starts clients that write through the proxy, and wait as long as it holds them.
+    pub async fn start_load(&mut self) {
+        self.loads += 1;
+        let url = self.cluster.stage.document().write_url;
+        let load = TestCluster::load_with_timeout(&url, self.loads * CLIENTS, Duration::from_secs(60));
+        load.set_pace(Pace::Slow);
+        self.cluster.load = Some(load);
+        self.cluster.writes_flow().await;
+    }
+
+    pub async fn stop_load(&mut self) {
+        self.history.operations.extend(self.cluster.load.take().unwrap().finish().await.operations);
+    }
+
+    pub async fn consume(&mut self) {
+        for row in local_sql(&self.cluster, &self.cluster.leader().await, DECODE).lines() {
+            let (client, seq) = row.split_once(' ').unwrap();
+            self.decoded.insert((client.parse().unwrap(), seq.parse().unwrap()));
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! The operations and faults of a life.
+
+use std::process::Stdio;
+
+use fault_matrix::fault;
+use playground::layout::PlannedNode;
+
+use super::checks::settle;
+use super::hosts::{CREATE_SLOT, Life, Role};
+use crate::backups::commands::stdout;
+use crate::backups::source::{backup, command, list, unix_time, wait_until_summary};
+use crate::harness::{local_sql, tanist, wait_until};
+use crate::major_upgrade::upgrade;
+use crate::operations::release;
+use crate::restore_in_place::restore;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Step {
+    Switchover,
+    CrashPrimary,
+    LoseHost,
+    StopEverything,
+    /// Changes `max_connections`, and restarts the servers.
+    Resize,
+    RotatePasswords,
+    ExpireBackups,
+    LoseHostDuringBackup,
+    SwitchoverDuringClone,
+    RestoreInPlace,
+    ReplaceAllHosts,
+    Upgrade,
+    /// Advances the date past the end of all member certificates, while the witness and a standby are off.
+    Years(u64),
+}
+
+pub const ROUTINE: [Step; 10] = [
+    Step::Switchover,
+    Step::CrashPrimary,
+    Step::LoseHost,
+    Step::StopEverything,
+    Step::Resize,
+    Step::RotatePasswords,
+    Step::ExpireBackups,
+    Step::LoseHostDuringBackup,
+    Step::SwitchoverDuringClone,
+    Step::RestoreInPlace,
+];
+
+pub async fn take(life: &mut Life, step: Step) {
+    let primary = life.cluster.leader().await;
+    let standbys: Vec<_> =
+        life.members(Role::Candidate).into_iter().filter(|node| *node != primary).collect();
+    let standby = life.random.choose(&standbys);
+    let cluster = &life.cluster;
+    match step {
+        Step::Switchover => cluster.hand_over().await,
+        Step::CrashPrimary => {
+            let term = cluster.term().await;
+            assert!(fault::kill_postmaster(&cluster.stage, &primary));
+            cluster.next_term(term).await;
+        }
+        Step::LoseHost => cluster.lose_leader().await,
+        Step::StopEverything => {
+            cluster.stage.stop_all();
+            cluster.stage.plan.nodes.iter().for_each(|node| cluster.stage.start(node).unwrap());
+            cluster.stage.start_proxy().unwrap();
+        }
+        Step::Resize => {
+            tanist(
+                cluster,
+                &["settings", "set", &format!("max_connections={}", 100 + life.random.below(100))],
+            );
+            tanist(cluster, &["restart", "--yes"]);
+        }
+        Step::RotatePasswords => drop(tanist(cluster, &["certs", "rotate", "--secrets", "--keep-superuser"])),
+        Step::ExpireBackups => expire_backups(life).await,
+        Step::LoseHostDuringBackup => {
+            let mut client =
+                command(cluster, &["backup", "now", "--full"]).stdout(Stdio::null()).spawn().unwrap();
+            wait_until(|| tanist(cluster, &["operation", "list"]).contains("backup"), "the backup to begin")
+                .await;
+            cluster.lose_leader().await;
+            assert!(client.wait().unwrap().success());
+        }
+        Step::SwitchoverDuringClone => {
+            let since = cluster.revision().await;
+            cluster.reinit(&standby).await;
+            cluster.hand_over().await;
+            cluster.wait_until_rejoined(&standby, since).await;
+        }
+        Step::RestoreInPlace => restore_in_place(life, &primary).await,
+        Step::ReplaceAllHosts => replace_all_hosts(life).await,
+        Step::Upgrade => upgrade_postgresql(life).await,
+        Step::Years(years) => pass_years(life, years, standby).await,
+    }
+}
+
+/// Some days pass, because nothing expires while a restore can be undone.
+async fn expire_backups(life: &mut Life) {
+    let cluster = &life.cluster;
+    let first = backup(cluster, &["now", "--full"]).await;
+    life.calendar.advance_days(4);
+    for _ in 0..2 {
+        backup(cluster, &["now", "--full"]).await;
+    }
+    backup(cluster, &["verify"]).await;
+    backup(cluster, &["now"]).await;
+    wait_until(|| list(cluster).backups.iter().all(|entry| entry.label != first), "the expiry").await;
+}
+
+async fn restore_in_place(life: &mut Life, primary: &PlannedNode) {
+    life.stop_load().await;
+    life.consume().await;
+    let cluster = &life.cluster;
+    backup(cluster, &["now"]).await;
+    let name = format!("point{}", cluster.revision().await);
+    local_sql(cluster, primary, &format!("SELECT pg_create_restore_point('{name}')"));
+    local_sql(cluster, primary, "DELETE FROM ledger");
+    stdout(&mut restore(cluster, &format!("name:{name}")));
+    local_sql(cluster, &cluster.leader().await, CREATE_SLOT);
+    life.start_load().await;
+}
+
+async fn replace_all_hosts(life: &mut Life) {
+    let old = life.cluster.stage.plan.nodes.clone();
+    let roles = [Role::Candidate, Role::Candidate, Role::Candidate, Role::Delayed, Role::Witness];
+    let new = roles.map(|role| life.add_host(role));
+    settle(life).await;
+    tanist(&life.cluster, &["switchover", "--to", new[0].name.as_str(), "--yes"]);
+    for node in &old {
+        life.remove_host(node).await;
+    }
+    life.cluster.stage.stop_proxy();
+    life.cluster.stage.start_proxy().unwrap();
+}
+
+async fn upgrade_postgresql(life: &mut Life) {
+    life.stop_load().await;
+    life.consume().await;
+    let new = release("15");
+    let script = life.cluster.stage.plan.dir.join("after.sql");
+    std::fs::write(&script, CREATE_SLOT).unwrap();
+    stdout(upgrade(&life.cluster, &new).args(["--accept-pause", "--drop-slots", "--sql-file"]).arg(script));
+    life.cluster.stage.plan.pg_bin = new;
+    life.start_load().await;
+}
+
+async fn pass_years(life: &mut Life, years: u64, standby: PlannedNode) {
+    let off = [standby, life.members(Role::Witness).remove(0)];
+    let cluster = &life.cluster;
+    off.iter().for_each(|node| cluster.stage.stop(node));
+    let now_ms = (unix_time().as_secs() + life.calendar.advance_days(years * 366)) * 1000;
+    off.iter().for_each(|node| cluster.stage.start(node).unwrap());
+    wait_until_summary(cluster, "a scheduled backup", |backups| backups.last_backup_ms >= Some(now_ms)).await;
+}
