@@ -258,9 +258,14 @@ pub async fn call_agent<T: DeserializeOwned>(
     read_answer(&answer)
 }
 
-/// Sends a `Sign` call from a member whose certificate has expired.
-pub(crate) async fn ask_for_renewal(peers: &Peers, address: &str, call: &PeerCall) -> Result<String, String> {
-    let body = serde_json::to_vec(call).map_err(|e| e.to_string())?;
+/// Sends a `Sign` call from a member whose certificate has expired, with the `nonce` of its join.
+pub(crate) async fn ask_for_renewal(
+    peers: &Peers,
+    address: &str,
+    nonce: u64,
+    call: &PeerCall,
+) -> Result<String, String> {
+    let body = serde_json::to_vec(&(nonce, call)).map_err(|e| e.to_string())?;
     let (_, answer) = peers.ask_for_renewal(address, Bytes::from(body)).await.map_err(|e| e.to_string())?;
     read_answer(&answer)
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use cluster::command::Kind;
 use cluster::{ClusterState, Lineage, Lsn, MemberId, NodeId, Timeline};
 use host_config::HostConfig;
-use peers::{BulkConnection, Peers};
+use peers::{BulkConnection, Peers, PeersError};
 use postgres::{Error, LocalServer};
 use serde::{Deserialize, Serialize};
 use wal::fetch::{CHUNK_BYTES_MAX, StagedWal, WalChunk, WalSource};
@@ -144,7 +144,14 @@ fn queue(connection: &mut BulkConnection, request: WalRequest) {
 }
 
 async fn receive(connection: &mut BulkConnection, who: &NodeId) -> postgres::Result<(WalResponse, Bytes)> {
-    let answer = connection.next_answer(ANSWER_LIMIT).await.map_err(|e| Error::Unreachable(e.to_string()))?;
+    let answer = match connection.next_answer(ANSWER_LIMIT).await {
+        // The holder drops the connection if a slow disk keeps this member from reading.
+        Err(PeersError::Unreachable { .. } | PeersError::BadFrame(_)) => {
+            connection.next_answer(ANSWER_LIMIT).await
+        }
+        other => other,
+    };
+    let answer = answer.map_err(|e| Error::Unreachable(e.to_string()))?;
     let end = answer.iter().position(|b| *b == JSON_END).unwrap_or(answer.len());
     match serde_json::from_slice(&answer[..end]) {
         Ok(WalResponse::No(why)) => {

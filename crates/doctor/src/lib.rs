@@ -96,10 +96,13 @@ pub fn examine(facts: &ClusterFacts) -> Diagnosis {
 
 /// The findings that `status` shows, of the checks that each agent runs regularly on its own host.
 pub fn examine_hosts(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
-    check::HOST_CHECKS
-        .iter()
-        .flat_map(|run| run(facts))
-        .filter(|finding| finding.level == Severity::Critical || finding.code == check::EXPIRING)
+    let expires_soon = facts.hosts.values().any(|HostFacts { checkup, .. }| {
+        checkup.expiries.iter().any(|file| file.warn_from_ms <= checkup.answered_ms)
+    });
+    let findings = check::HOST_CHECKS.iter().flat_map(|run| run(facts));
+    findings.filter(move |found| {
+        found.level == Severity::Critical || (expires_soon && found.code == check::EXPIRING)
+    })
 }
 
 /// Adds a problem to `status` if the cluster could not tolerate a host failure even with all its members

@@ -16,7 +16,7 @@ pub(super) async fn within<T, F: Future<Output = BackupResult<T>>>(
     limit: Duration,
     work: impl FnOnce(Pgbackrest) -> F,
 ) -> BackupResult<T> {
-    let listed = match service.unfinished_listing.lock().take() {
+    let listed = match service.unfinished_listing.lock().clone() {
         Some((listed, at)) if at.elapsed() < KEPT_FOR => listed,
         Some(_) | None => ListedDirectories::default(),
     };
@@ -24,6 +24,7 @@ pub(super) async fn within<T, F: Future<Output = BackupResult<T>>>(
     let working =
         async { work(Pgbackrest { listed: Some(listed.clone()), ..service.configured().await? }).await };
     if let Ok(result) = timeout(limit, Box::pin(working)).await {
+        *service.unfinished_listing.lock() = None;
         return result;
     }
     let count = listed.count();

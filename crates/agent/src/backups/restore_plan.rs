@@ -5,8 +5,10 @@ use std::time::Duration;
 use api::backups::RestoreBody;
 use backup::{Pgbackrest, Scope};
 use cluster::epoch::{Epoch, RestorePlan};
-use cluster::{ClusterState, Timeline};
-use failover::backup::{PlanError, SearchScope, Target, Timestamp, UNDO_HOURS, abandoned_by, last_restore};
+use cluster::{ClusterState, Lineage, Timeline};
+use failover::backup::{
+    Catalog, PlanError, SearchScope, Target, Timestamp, UNDO_HOURS, abandoned_by, last_restore,
+};
 use postgres::cutover::Workspace;
 use postgres::roles::LINKS;
 use postgres::sql::{ANSWER_LIMIT, SqlConnection};
@@ -63,11 +65,7 @@ pub(super) async fn propose(
     let mut settled = catalog.clone();
     settled.ignore_pending(&current, marker.lsn);
     let coverage = settled.coverage(&current);
-    let other = timeline.filter(|id| *id != current.timeline).map(|id| catalog.lineage(Some(id)));
-    let history = abandoned.map(|epoch| epoch.previous.lineage.clone()).or(other).unwrap_or(current);
-    if history.ancestors.is_empty() || history.timeline > marker.timeline {
-        return Err(PlanError::NoSuchTimeline(history.timeline).into());
-    }
+    let history = chosen_history(&catalog, &current, timeline, abandoned)?;
     catalog.adopt_history(&history, &state.epochs);
     // The current history has just received a commit, which follows any valid target time.
     if matches!(target, Target::Time(_)) && (history != coverage.lineage || !coverage.gaps.is_empty()) {
@@ -115,6 +113,23 @@ pub(super) async fn propose(
         needs_search,
     };
     Ok(RestoreProposal { plan, bytes: found.backup.database_bytes, notices })
+}
+
+fn chosen_history(
+    catalog: &Catalog,
+    current: &Lineage,
+    timeline: Option<Timeline>,
+    abandoned: Option<&Epoch>,
+) -> BackupResult<Lineage> {
+    let history = match (abandoned, timeline) {
+        (Some(epoch), _) => epoch.previous.lineage.clone(),
+        (None, Some(id)) if id != current.timeline => catalog.lineage(Some(id)),
+        (None, _) => current.clone(),
+    };
+    if history.ancestors.is_empty() || history.timeline > current.timeline {
+        return Err(PlanError::NoSuchTimeline(history.timeline).into());
+    }
+    Ok(history)
 }
 
 /// Why a database of `bytes` does not fit beside this member's data, if it does not.

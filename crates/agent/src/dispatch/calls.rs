@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 
 use api::certificates::HostCertificate;
 use bytes::Bytes;
-use cluster::address::host_of;
 use cluster::{ClusterState, NodeId, Settings};
 use postgres::Validation;
 use serde::de::DeserializeOwned;
@@ -51,19 +50,20 @@ impl Dispatcher {
         serde_json::to_vec(&answer).unwrap_or_default().into()
     }
 
-    /// Answers a `Sign` call from a host whose certificate may have expired. Only a current witness is served, and only
-    /// for its registered host: every other member has the CA's key.
+    /// Answers a `Sign` call from a host whose certificate may have expired. Only a current witness is served, because
+    /// every other member has the CA's key. The nonce of its join excludes an earlier host of the same name.
     pub fn renew_expired(&self, from: &NodeId, body: &[u8]) -> Bytes {
         let state = self.context.store.state();
-        let answer = match (state.members.get(from), serde_json::from_slice(body)) {
-            (Some(member), Ok(PeerCall::Sign { by, hosts, request }))
-                if member.has_membership()
-                    && !state.signs(member.kind)
-                    && hosts == [host_of(&member.addresses.peers)] =>
+        let answer = match (state.members.get(from), serde_json::from_slice::<(u64, PeerCall)>(body)) {
+            (Some(member), Ok((nonce, PeerCall::Sign { by, hosts, request })))
+                if member.has_membership() && !state.signs(member.kind) && member.nonce == nonce =>
             {
+                tracing::warn!(member = %from, "renewing an expired certificate");
                 self.certificates.sign(from, &by, &hosts, &request)
             }
-            _ => Err(format!("{from} is not a witness at that address, so it needs 'tanist join --renew'")),
+            _ => {
+                Err(format!("this host is not the current witness {from}, so it needs 'tanist join --renew'"))
+            }
         };
         serde_json::to_vec(&answer).unwrap_or_default().into()
     }

@@ -145,7 +145,8 @@ impl CertificateManager {
         for (node, member) in others.filter(|(_, m)| state.signs(m.kind)) {
             let address = &member.addresses.peers;
             let answer = if self.has_expired() {
-                ask_for_renewal(&self.peers, address, &call).await
+                let nonce = state.members.get(&self.config.name).map_or(0, |own| own.nonce);
+                ask_for_renewal(&self.peers, address, nonce, &call).await
             } else {
                 call_agent(&self.peers, address, &call).await
             };

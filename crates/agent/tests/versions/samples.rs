@@ -18,8 +18,8 @@ use cluster::incident::{Incident, IncidentSubject};
 use cluster::operation::{OperationChange, OperationKind, Outcome, RestoredCopy, RotationStep, Update};
 use cluster::plan::{ScheduledTask, Task};
 use cluster::report::{
-    Grant, GrantRound, LeaderReport, Progress, RecruitReply, Report, ServerReport, ServerState,
-    StandbyProgress, Suspicion,
+    Abbreviation, Grant, GrantRound, HistoryPrefix, LeaderReport, Progress, RecruitReply, Report,
+    ServerReport, ServerState, StandbyProgress, Suspicion,
 };
 use cluster::standby_cluster::{self, Source, SourceEnd, WalPoint};
 use cluster::state::{Election, HistoryEvent, Leadership, OldSettings, Opening, Phase, StoreId, Switchover};
@@ -358,6 +358,7 @@ fn state() -> ClusterState {
         revision: 1234,
         leadership,
         rules: vec![ActiveRule { term: Term(7), leader: id("n1"), rule_number: 9, rule: rule(), mode }],
+        trimmed: cluster::state::Trimmed { elections: 3, incarnation: 2, members_peak: 4 },
         elections: vec![Election {
             term: Term(7),
             leader: id("n1"),
@@ -428,6 +429,10 @@ fn report() -> Report {
         trouble: Some("none".into()),
         ..ServerReport::default()
     };
+    let known = [Lineage { ancestors: lineage().ancestors.repeat(3), ..lineage() }];
+    let prefix = HistoryPrefix::of(&known[0]);
+    let abbreviation =
+        prefix.and_then(|prefix| Abbreviation::apply(prefix, known.iter(), [lineage()].iter_mut()));
     Report {
         hears: BTreeMap::from([(node("n2"), 20)]),
         suspects: Some(Suspicion { term, silent_ms: 600 }),
@@ -439,6 +444,8 @@ fn report() -> Report {
         server: Some(server),
         leading: Some(LeaderReport { term, end, standbys: vec![standby], ..LeaderReport::default() }),
         progress: Some(Progress { what: "clone".into(), percent: Some(40), detail: "4 of 10 GB".into() }),
+        known_history: prefix,
+        abbreviation: abbreviation.map(Box::new),
         ..Report::first(id("n1"))
     }
 }

@@ -84,11 +84,9 @@ impl<'a> Scheduler<'a> {
         let has_seen_term = |node: &NodeId| {
             self.reports.get(node).is_some_and(|(report, _)| report.term_seen >= self.state.leadership.term)
         };
-        let mut former = self
-            .state
-            .member_ids()
-            .filter(|(id, m)| m.has_membership() && self.state.last_elected(id).is_some());
-        run.attempt > 1 && former.all(|(id, _)| has_seen_term(&id.node))
+        let opened = self.state.elections.iter().rev().filter(|election| election.opened.is_some());
+        run.attempt > 1
+            && opened.take(run.attempt as usize).all(|election| has_seen_term(&election.leader.node))
     }
 
     /// The run on which this agent should be working. Work on any other run or attempt must stop.

@@ -36,7 +36,9 @@ pub(crate) const TAKE_OVER_LIMIT: Duration = Duration::from_millis(1500);
 /// How long the target may need to catch up once writes have stopped, in milliseconds.
 #[must_use]
 pub fn catch_up_limit_ms(state: &ClusterState) -> u64 {
-    state.settings.switchover_grace_ms.max(KEEP_UP_MS)
+    // With the longest grace period, the pause must still fit the proxies' hold time.
+    const LIMIT_MS_MAX: u64 = 10_000;
+    state.settings.switchover_grace_ms.clamp(KEEP_UP_MS, LIMIT_MS_MAX)
 }
 
 /// The requested switchover, once its time has come.

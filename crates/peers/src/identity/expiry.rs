@@ -11,9 +11,6 @@ use crate::trust_store::milliseconds;
 
 const DAY_MS: u64 = 86_400_000;
 const NOTICE_MS: u64 = 28 * DAY_MS;
-/// A certificate with a shorter lifetime is renewed by a program, and so is a revocation list. Both are reported only
-/// in their last quarter.
-const SHORT_LIFETIME_MS: u64 = 8 * DAY_MS;
 
 /// What a PEM file holds.
 #[derive(Clone, Copy, Debug)]
@@ -48,18 +45,19 @@ impl Expiry {
 
     pub(crate) fn of_certificate(der: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = parse_x509_certificate(der).ok()?;
-        Some(Self::new(parsed.validity().not_before, parsed.validity().not_after, SHORT_LIFETIME_MS))
+        Some(Self::new(parsed.validity().not_before, parsed.validity().not_after))
     }
 
     fn of_list(der: &CertificateRevocationListDer<'_>) -> Option<Self> {
         let (_, list) = parse_x509_crl(der).ok()?;
-        Some(Self::new(list.last_update(), list.next_update()?, 4 * NOTICE_MS))
+        Some(Self::new(list.last_update(), list.next_update()?))
     }
 
-    fn new(from: ASN1Time, until: ASN1Time, short_lifetime_ms: u64) -> Self {
+    fn new(from: ASN1Time, until: ASN1Time) -> Self {
         let ends_ms = milliseconds(until.timestamp());
         let lifetime_ms = ends_ms.saturating_sub(milliseconds(from.timestamp()));
-        let notice_ms = if lifetime_ms < short_lifetime_ms { lifetime_ms / 4 } else { NOTICE_MS };
+        // A program that renews short-lived files usually does so when a third of their lifetime remains.
+        let notice_ms = NOTICE_MS.min(lifetime_ms / 4);
         Self { ends_ms, warn_from_ms: ends_ms.saturating_sub(notice_ms) }
     }
 }
@@ -81,9 +79,9 @@ mod tests {
             Expiry::of_file(file.path(), contents).map(|e| (e.warn_from_ms / DAY_MS, e.ends_ms / DAY_MS))
         };
         assert_eq!(days(Contents::Chain), None);
-        std::fs::write(file.path(), until(4, 1) + &until(1, 5)).unwrap();
+        std::fs::write(file.path(), until(5, 1) + &until(1, 5)).unwrap();
         assert_eq!(days(Contents::Chain), Some((3, 4)));
-        assert_eq!(days(Contents::Authorities), Some((62, 90)));
+        assert_eq!(days(Contents::Authorities), Some((92, 120)));
         assert_eq!(days(Contents::RevocationLists), None);
     }
 }

@@ -24,7 +24,7 @@ use crate::command::watched::progress;
 use crate::config::replica::ReplicaMethods;
 use crate::error::{Error, Result};
 use crate::rebuild::{CloneParams, Rebuilder};
-use crate::replication::remote_wal::{FILES, RemoteWal};
+use crate::replication::remote_wal::{RemoteWal, files_query};
 
 /// Fetching stays at most this far ahead of replay, so that a large backlog need not fit on the disk.
 const AHEAD_BYTES_MAX: u64 = 128 << 20;
@@ -185,7 +185,7 @@ impl Rebuilder {
         if self.is_archive_only(params) {
             return self.archived_wal(params, pgdata).await;
         }
-        let files = self.sources.query_remote(params.address, FILES).await?;
+        let files = self.sources.query_remote(params.address, &files_query(u32::MAX)).await?;
         RemoteWal::of(files, params.address, params.timeline, form)
     }
 

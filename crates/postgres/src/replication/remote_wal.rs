@@ -12,12 +12,18 @@ use wal::segment::Segment;
 use crate::archive::fetch::file_name;
 use crate::error::{Error, Result};
 
-/// The result of `FILES`: each file name, with the contents if it is a history file.
+/// The result of `files_query`: each file name, with the contents if it is a history file.
 pub type RemoteWalFiles = Vec<(String, Option<String>)>;
 
-pub const FILES: &str = "SELECT json_agg(json_build_array(f, CASE WHEN f LIKE '%.history' \
-    THEN convert_from(pg_read_binary_file('pg_wal/' || f), getdatabaseencoding()) END) ORDER BY f DESC) \
-    FROM pg_ls_dir('pg_wal', false, false) AS f";
+/// The query that lists `pg_wal`, and reads only the newest `histories` history files. Each repeats all earlier ones.
+pub fn files_query(histories: u32) -> String {
+    format!(
+        "SELECT json_agg(json_build_array(f, CASE WHEN f LIKE '%.history' AND place <= {histories} \
+         THEN convert_from(pg_read_binary_file('pg_wal/' || f), getdatabaseencoding()) END) ORDER BY f DESC) \
+         FROM (SELECT f, rank() OVER (PARTITION BY f LIKE '%.history' ORDER BY f COLLATE \"C\" DESC) AS place \
+         FROM pg_ls_dir('pg_wal', false, false) AS f) AS files"
+    )
+}
 
 /// Another server's `pg_wal`.
 pub struct RemoteWal {

@@ -23,7 +23,7 @@ use crate::config::parameters::NOTICE;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::quote::conninfo;
-use crate::replication::remote_wal::{FILES, RemoteWal, RemoteWalFiles};
+use crate::replication::remote_wal::{RemoteWal, RemoteWalFiles, files_query};
 use crate::roles::{REPLICATION, REWIND};
 use crate::secrets::Password;
 use crate::version::VersionFeatures;
@@ -31,6 +31,8 @@ use crate::version::VersionFeatures;
 /// Timeout for probing a source server. It is short, because an operator may be waiting and a proxy without a
 /// primary would hold the connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A probe needs the history of the server's own timeline, which on a standby may not be the newest.
+const PROBED_HISTORIES: u32 = 32;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// TCP keepalives that detect a dead host after 40 s. A stalled peer stays connected, because its kernel
 /// still answers, and even a bad link does not lose six probes in a row.
@@ -101,7 +103,8 @@ impl SourceConnector {
         let query = format!(
             "SELECT json_build_array(NOT pg_is_in_recovery(), (pg_control_checkpoint()).timeline_id, \
              (pg_control_init()).bytes_per_wal_segment, nullif(current_setting('{NOTICE}', true), '')::json, \
-             EXISTS (SELECT FROM pg_stat_wal_receiver), ({FILES}))"
+             EXISTS (SELECT FROM pg_stat_wal_receiver), ({}))",
+            files_query(PROBED_HISTORIES)
         );
         let result = self.psql(&conninfo, &["IDENTIFY_SYSTEM", &query], PROBE_TIMEOUT).await;
         let stdout =

@@ -237,14 +237,16 @@ impl ReceiverTask<'_> {
         }
     }
 
-    /// Fetches all missing history files, including the oldest, because a candidate may need them from this
-    /// witness.
+    /// Fetches the missing history files, including recent ones from before the stored WAL, because a candidate may
+    /// need them from this witness. The primary may lack older ones, each of which would cost a round trip.
     async fn fetch_histories(
         &self,
         primary: &mut ReplicationConnection<impl DuplexStream>,
         newest: Timeline,
     ) -> Result<()> {
-        for number in INITDB_TIMELINE.0 + 1..=newest.0 {
+        const RECENT: u32 = 64;
+        let first = self.store.origin().timeline.min(newest.0).saturating_sub(RECENT);
+        for number in first.max(INITDB_TIMELINE.0 + 1)..=newest.0 {
             let timeline = Timeline(number);
             if self.store.has_history(timeline) {
                 continue;

@@ -98,6 +98,12 @@ impl KnownAgents {
 mod tests {
     use super::*;
 
+    async fn wait_until_outdated(known: &KnownAgents, expected: bool) {
+        while known.are_outdated() != expected {
+            tokio::time::sleep(STORE_INTERVAL).await;
+        }
+    }
+
     #[tokio::test]
     async fn members_are_stored_in_the_first_writable_place_or_reported() {
         let dir = tempfile::tempdir().unwrap();
@@ -109,13 +115,9 @@ mod tests {
         tokio::spawn(known.clone().keep_stored());
         tokio::task::yield_now().await;
         known.set_members(vec!["new:1".into()], true);
-        while !known.are_outdated() {
-            tokio::time::sleep(STORE_INTERVAL).await;
-        }
+        wait_until_outdated(&known, true).await;
         std::fs::remove_file(&state).unwrap();
-        while known.are_outdated() {
-            tokio::time::sleep(STORE_INTERVAL).await;
-        }
+        wait_until_outdated(&known, false).await;
         assert_eq!(start().all(), ["new:1", "old:1"]);
     }
 }

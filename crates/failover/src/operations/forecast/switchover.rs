@@ -73,7 +73,8 @@ fn unready(snapshot: ClusterSnapshot<'_>, successors: &Successors<'_>, member: &
     let limit_ms = catch_up_limit_ms(snapshot.state);
     let is_burst =
         lag < LAG_BYTES_MAX && successors.row(member).is_some_and(|row| row.replay_lag_ms < limit_ms);
-    if is_burst || successors.can_catch_up(member) {
+    let is_paused = server.is_some_and(|server| server.replay_paused);
+    if (is_burst && !is_paused) || successors.can_catch_up(member) {
         return None;
     }
     Some(alloc::format!("{node} lags by {} MB, more than it replays in {limit_ms} ms", lag >> 20))
