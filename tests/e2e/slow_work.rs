@@ -27,8 +27,9 @@ fn switchover_waits_for_sessions_that_exit_slowly() {
         let mut switchover = command(&cluster, &["switchover"]).spawn().unwrap();
         let is_stopping = || try_local_sql(&cluster, &primary, "").is_err_and(|why| !why.is_empty());
         wait_until(is_stopping, "the shutdown").await;
+        let mut exits = tokio::time::interval(Duration::from_millis(500));
         for session in sessions {
-            tokio::time::sleep(Duration::from_millis(500)).await;
+            exits.tick().await;
             drop(session);
         }
         assert!(switchover.wait().unwrap().success());

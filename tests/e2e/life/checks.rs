@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::hosts::Life;
 use crate::backups::source::command;
-use crate::harness::{WAIT_TIMEOUT, tanist, try_local_sql, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, tanist, try_local_sql, wait_until};
 
 const CONTENTS: &str = "SELECT count(*), sum(hashtext(ledger::text)) FROM ledger";
 const HAS_SLOT: &str = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc'";
@@ -51,6 +51,10 @@ pub async fn verify(life: &mut Life) {
     wait_until(agree, "the same rows on all members").await;
 
     cluster.wait_until("a status without problems", |s| s.problems.is_empty() && s.proxies.len() == 1).await;
+    wait_until_doctor_finds_nothing(cluster).await;
+}
+
+async fn wait_until_doctor_finds_nothing(cluster: &TestCluster) {
     let began = Instant::now();
     loop {
         let printed = command(cluster, &["doctor", "--json"]).output().unwrap().stdout;
