@@ -3,6 +3,7 @@
 
 mod checks;
 mod clock;
+mod consumer;
 mod hosts;
 mod steps;
 
@@ -39,6 +40,6 @@ async fn live(name: &str, random: Random, all: Vec<Step>) {
         life.cluster.writes_flow().await;
         life.stop_load().await;
         checks::settle(&life).await;
-        checks::verify(&mut life).await;
+        checks::verify(&life).await;
     }
 }

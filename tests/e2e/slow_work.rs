@@ -60,10 +60,11 @@ fn backup_resumes_after_a_switchover_and_copies_only_what_differs() {
         let run = |statement: &str| sql(&cluster, &primary, statement);
         for table in ["kept", "changed"] {
             run(&format!(
-                "CREATE TABLE {table} WITH (fillfactor = 10) AS SELECT generate_series(1, 40000) n"
+                "CREATE TABLE {table} WITH (fillfactor = 10, autovacuum_enabled = off) AS SELECT generate_series(1, 40000) n"
             ));
         }
-        run("VACUUM FREEZE kept, changed");
+        // Replay yields the same bytes only for pages that were logged whole.
+        run("VACUUM (FULL, FREEZE) kept, changed");
         let copy_of = |table: &str| {
             let file = format!("*/{}.zst", run(&format!("SELECT pg_relation_filepath('{table}')")));
             let address = &repository.address;

@@ -3,43 +3,43 @@
 use std::time::{Duration, Instant};
 
 use api::Status;
-use checker::invariant::ack_durable;
+use playground::layout::PlannedNode;
 use serde_json::Value;
 
-use super::hosts::Life;
+use super::consumer::wait_until_slot_is_current;
+use super::hosts::{Life, Role};
 use crate::backups::source::command;
 use crate::harness::{TestCluster, WAIT_TIMEOUT, tanist, try_local_sql, wait_until};
 
 const CONTENTS: &str = "SELECT count(*), sum(hashtext(ledger::text)) FROM ledger";
 const HAS_SLOT: &str = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc'";
 
-/// Waits until every member follows the primary and has the consumer's slot.
+/// Waits until every member follows the primary and every candidate has the consumer's slot.
 ///
 /// Before PostgreSQL 17, a standby gets a slot only when it is restarted, which the manual leaves to the operator.
 pub async fn settle(life: &Life) {
-    let cluster = &life.cluster;
-    let is_settled = |s: &Status| s.why_unsettled().is_none() && cluster.stage.missing_server().is_none();
-    for node in cluster.stage.plan.data_nodes() {
-        cluster.wait_until("the cluster to settle", is_settled).await;
-        let mut slots = Err(String::new());
-        let answers = || {
-            slots = try_local_sql(cluster, node, HAS_SLOT);
-            slots.is_ok()
-        };
-        wait_until(answers, "the server to answer").await;
-        if slots.as_deref() == Ok("0") {
-            println!("restarting {} to copy the logical slot", node.name);
-            tanist(cluster, &["restart", node.name.as_str(), "--yes"]);
+    let began = Instant::now();
+    loop {
+        let cluster = &life.cluster;
+        let is_settled = |s: &Status| s.why_unsettled().is_none() && cluster.stage.missing_server().is_none();
+        let status = cluster.wait_until("the cluster to settle", is_settled).await;
+        let lacking = status.members.iter().filter(|member| member.note.contains("logical slot"));
+        let names: Vec<&str> = lacking.map(|member| member.name.as_str()).collect();
+        let has_slot = |node: &PlannedNode| try_local_sql(cluster, node, HAS_SLOT).as_deref() == Ok("1");
+        if names.is_empty() && life.members(Role::Candidate).iter().all(has_slot) {
+            return;
+        }
+        assert!(began.elapsed() < WAIT_TIMEOUT * 2, "the slot was not copied: {status:?}");
+        wait_until_slot_is_current(cluster).await;
+        if !names.is_empty() {
+            println!("restarting {names:?} to copy the logical slot");
+            tanist(cluster, &[&["restart", "--yes"], &names[..]].concat());
         }
     }
-    let has_slots =
-        |s: &Status| is_settled(s) && s.members.iter().all(|member| !member.note.contains("slot"));
-    cluster.wait_until("the copies of the slot", has_slots).await;
 }
 
-pub async fn verify(life: &mut Life) {
-    life.consume().await;
-    assert_eq!(ack_durable::lost(&life.history, &life.decoded).len(), 0, "the consumer has missed rows");
+pub async fn verify(life: &Life) {
+    life.consumer.wait_until_received(&life.history).await;
     let cluster = &life.cluster;
     let findings = drill::verdict::examine(&cluster.stage, &life.history).await.unwrap();
     assert!(findings.acknowledged > 0 && findings.is_clean(), "{findings:?}");

@@ -5,8 +5,10 @@
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <errno.h>
 #include <fcntl.h>
 #include <stdint.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <sys/time.h>
 #include <time.h>
@@ -27,6 +29,9 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
     if (!real_clock_gettime)
         load();
     int result = real_clock_gettime(clock, now);
+    /* find compares the date with the times of files, which the kernel sets. */
+    if (strcmp(program_invocation_short_name, "find") == 0)
+        return result;
     if (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE)
         now->tv_sec += *offset;
     return result;

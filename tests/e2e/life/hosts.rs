@@ -1,6 +1,5 @@
 //! The cluster whose life is tested: its changing hosts, its clients and its logical consumer.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
@@ -11,16 +10,13 @@ use drill::load::{CLIENTS, Pace};
 use playground::layout::PlannedNode;
 
 use super::clock::Calendar;
+use super::consumer::{CREATE_SLOT, Consumer};
 use crate::backups::commands::{json, limited, stdout};
 use crate::backups::repository::Repository;
 use crate::backups::source::{command, enable};
 use crate::harness::{TestCluster, local_sql, tanist};
 use crate::operations::release;
 use crate::random::Random;
-
-pub const CREATE_SLOT: &str = "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding');";
-const DECODE: &str = r"SELECT array_to_string(regexp_match(data, ':(\d+) .*:(\d+)'), ' ')
-    FROM pg_logical_slot_get_changes('cdc', NULL, NULL) WHERE data LIKE 'table public.ledger: INSERT%'";
 
 /// A member's role is the first letter of its name.
 #[derive(Clone, Copy, PartialEq)]
@@ -37,8 +33,7 @@ pub struct Life {
     pub random: Random,
     /// The writes of all loads that have ended.
     pub history: History,
-    /// The client and the sequence number of each row that the consumer has received.
-    pub decoded: BTreeSet<(u32, u64)>,
+    pub consumer: Consumer,
     hosts: u32,
     loads: u32,
 }
@@ -58,9 +53,9 @@ impl Life {
         // Up to ten members share the processors here.
         enable(&cluster, &repository, &["wal_level=logical", "failure_detection_ms=5000"]).await;
         local_sql(&cluster, &cluster.leader().await, CREATE_SLOT);
+        let consumer = Consumer::start(&cluster);
         let history = History { operations: Vec::new() };
-        let mut life =
-            Self { cluster, calendar, random, history, decoded: BTreeSet::new(), hosts: 2, loads: 0 };
+        let mut life = Self { cluster, calendar, random, history, consumer, hosts: 2, loads: 0 };
         life.add_host(Role::Candidate);
         life.add_host(Role::Delayed);
         life
@@ -134,12 +129,5 @@ impl Life {
 
     pub async fn stop_load(&mut self) {
         self.history.operations.extend(self.cluster.load.take().unwrap().finish().await.operations);
-    }
-
-    pub async fn consume(&mut self) {
-        for row in local_sql(&self.cluster, &self.cluster.leader().await, DECODE).lines() {
-            let (client, seq) = row.split_once(' ').unwrap();
-            self.decoded.insert((client.parse().unwrap(), seq.parse().unwrap()));
-        }
     }
 }

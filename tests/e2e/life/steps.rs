@@ -6,7 +6,8 @@ use fault_matrix::fault;
 use playground::layout::PlannedNode;
 
 use super::checks::settle;
-use super::hosts::{CREATE_SLOT, Life, Role};
+use super::consumer::CREATE_SLOT;
+use super::hosts::{Life, Role};
 use crate::backups::commands::stdout;
 use crate::backups::source::{backup, command, list, unix_time, wait_until_summary};
 use crate::harness::{local_sql, tanist, wait_until};
@@ -110,7 +111,7 @@ async fn expire_backups(life: &mut Life) {
 
 async fn restore_in_place(life: &mut Life, primary: &PlannedNode) {
     life.stop_load().await;
-    life.consume().await;
+    life.consumer.wait_until_received(&life.history).await;
     let cluster = &life.cluster;
     backup(cluster, &["now"]).await;
     let name = format!("point{}", cluster.revision().await);
@@ -136,7 +137,7 @@ async fn replace_all_hosts(life: &mut Life) {
 
 async fn upgrade_postgresql(life: &mut Life) {
     life.stop_load().await;
-    life.consume().await;
+    life.consumer.wait_until_received(&life.history).await;
     let new = release("15");
     let script = life.cluster.stage.plan.dir.join("after.sql");
     std::fs::write(&script, CREATE_SLOT).unwrap();
