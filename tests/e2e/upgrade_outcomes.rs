@@ -149,6 +149,25 @@ fn soak_early_release_of_17_is_upgraded_to_and_from_despite_a_limit_on_slots() {
     });
 }
 
+#[test]
+fn planned_shutdown_disconnects_a_consumer_that_has_stopped_reading() {
+    run_test(async {
+        let (cluster, primary) = begin_with_slot("full-socket", 1).await;
+        let consumer = Consumer::start(&cluster, &primary).await;
+        let _frozen = freeze(&[consumer.pid()]);
+        sql(
+            &cluster,
+            &primary,
+            "CREATE TABLE backlog AS SELECT repeat('x', 300) FROM generate_series(1, 10000)",
+        );
+        let blocked = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'WalSenderWriteData'";
+        wait_until(|| sql(&cluster, &primary, blocked) == "1", "the socket to fill").await;
+        tanist(&cluster, &["restart"]);
+        let log = fs::read_to_string(cluster.stage.plan.node_dir(&primary).join("tanist.log")).unwrap();
+        assert!(log.contains("disconnecting a logical") && !log.contains("shutdown has stalled"), "{log}");
+    });
+}
+
 /// `pg_recvlogical`, which confirms every second.
 struct Consumer(Child);
 

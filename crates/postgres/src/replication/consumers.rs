@@ -15,6 +15,8 @@ use crate::sql::{read, text};
 /// How long a consumer may take to confirm a change. By default, `pg_recvlogical` flushes and reports every 10 s.
 pub const CONFIRMATION_LIMIT: Duration = Duration::from_secs(25);
 const POLL: Duration = Duration::from_millis(200);
+const SIGNALS_MAX: usize = 40;
+const SIGNAL_INTERVAL: Duration = Duration::from_millis(25);
 const ACTIVE: &str = "FROM pg_replication_slots WHERE slot_type = 'logical' AND active AND NOT temporary";
 
 /// How promptly the connected consumers confirm a commit.
@@ -89,7 +91,15 @@ impl Walsenders {
         }
         for pid in self.logical.iter().copied().filter(is_walsender) {
             tracing::warn!(pid, "disconnecting a logical replication client that delays the shutdown");
-            let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
+        }
+        // If the socket is full, a walsender blocks again while it reports its termination. Another signal ends that
+        // (`ProcessClientWriteInterrupt` in postgres.c).
+        for _ in 0..SIGNALS_MAX {
+            let left = self.logical.iter().copied().filter(is_walsender);
+            if left.flat_map(|pid| kill(Pid::from_raw(pid), Signal::SIGTERM)).count() == 0 {
+                return;
+            }
+            sleep(SIGNAL_INTERVAL).await;
         }
     }
 }
