@@ -8,6 +8,7 @@ pub(crate) mod calls;
 pub(crate) mod jobs;
 pub(crate) mod leftovers;
 pub(crate) mod lost_slots;
+mod names;
 pub(crate) mod plan;
 mod restore;
 pub(crate) mod service;

@@ -12,6 +12,7 @@ use postgres::sql::{ANSWER_LIMIT, SqlConnection};
 use postgres::upgrade_check::{script, statistics};
 use tokio::time::sleep;
 
+use super::names::list;
 use super::service::CutoverService;
 use crate::base::clock;
 use crate::base::context::AgentContext;
@@ -21,8 +22,6 @@ const INTERVAL_MIN: Duration = Duration::from_secs(15);
 const REST_FACTOR: u32 = 50;
 /// What is found in the databases after 30 days is no longer attributed to the operation.
 const ATTRIBUTION_MS: u64 = 30 * 86_400_000;
-/// The texts are part of every heartbeat.
-const NAMES_MAX: usize = 3;
 
 pub(crate) async fn run(service: Arc<CutoverService>) {
     let AgentContext { config, store, local, .. } = &*service.context;
@@ -91,7 +90,7 @@ async fn tasks(
     if !epoch.plan.purpose.is_upgrade() {
         let sql = SqlConnection::connect(&local.site().dir, local.pg.config().port).await?;
         let query = "SELECT subname FROM pg_subscription WHERE NOT subenabled";
-        if let Some(names) = list(&sql.column_within("list its subscriptions", query, ANSWER_LIMIT).await?) {
+        if let Some(names) = list(sql.column_within("list its subscriptions", query, ANSWER_LIMIT).await?) {
             tasks.push(format!(
                 "The subscriptions {names} are disabled. After a restore, they must be created again."
             ));
@@ -99,20 +98,11 @@ async fn tasks(
         return Ok(tasks);
     }
     let has_failed = state.operations.get(&epoch.plan.purpose.kind()).is_some_and(|it| it.error.is_some());
-    if has_failed && let Some(names) = list(&statistics::missing(&local.pg, epoch.id).await?) {
+    if has_failed && let Some(names) = list(statistics::missing(&local.pg, epoch.id).await?) {
         tasks.push(format!("Statistics are missing for {names}. Run ANALYZE."));
     }
-    if let Some(updates) = list(&service.upgrades.extension_updates().await?) {
+    if let Some(updates) = list(service.upgrades.extension_updates().await?) {
         tasks.push(format!("Update {updates} with 'tanist upgrade --update-extensions'."));
     }
     Ok(tasks)
-}
-
-fn list(items: &[impl ToString]) -> Option<String> {
-    let first: Vec<String> = items.iter().take(NAMES_MAX).map(ToString::to_string).collect();
-    match items.len() {
-        0 => None,
-        1..=NAMES_MAX => Some(first.join(", ")),
-        count => Some(format!("{} and {} more", first.join(", "), count - NAMES_MAX)),
-    }
 }

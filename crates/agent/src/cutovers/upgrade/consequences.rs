@@ -5,19 +5,18 @@ use std::collections::BTreeMap;
 use api::upgrade::{ExtensionUpdate, UpgradeBody};
 use cluster::CodedError;
 use cluster::epoch::UpgradePlan;
-use itertools::Itertools;
 use postgres::consumers::CONFIRMATION_LIMIT;
 use postgres::upgrade_check::Survey;
 use postgres::upgrade_check::statistics::KEEPS_STATISTICS_SINCE;
 use postgres::version::TABLE;
 
 use crate::base::snapshot::Snapshot;
+use crate::cutovers::names::list;
 
 /// The first version from which `pg_upgrade` carries over logical slots and the state of subscriptions.
 const KEEPS_REPLICATION_SINCE: u32 = 17;
 /// The first version whose text search uses the collation provider of the database instead of libc.
 const TEXT_SEARCH_CHANGED_IN: u32 = 18;
-const NAMES_MAX: usize = 10;
 
 pub(super) fn check_versions(from: u32, to: u32) -> Result<(), CodedError> {
     let newest = TABLE[TABLE.len() - 1].major;
@@ -136,15 +135,10 @@ pub(super) fn extension_updates(
     .collect()
 }
 
-fn list(names: impl IntoIterator<Item = impl std::fmt::Display>) -> Option<String> {
-    let mut names = names.into_iter().peekable();
-    names.peek()?;
-    let first = names.by_ref().take(NAMES_MAX).join(", ");
-    Some(if names.next().is_some() { first + " and more" } else { first })
-}
-
 #[cfg(test)]
 mod tests {
+    use itertools::Itertools as _;
+
     use super::*;
 
     #[test]
