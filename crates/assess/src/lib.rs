@@ -174,7 +174,8 @@ fn of_each_member<'a>(
     let mut all = Vec::new();
     for m in members {
         let report = reports.get(m.name.as_str()).copied();
-        let follower = report.filter(|_| m.role == "standby" || m.role == "wal-witness");
+        let follower =
+            report.filter(|r| (m.role == "standby" || m.role == "wal-witness") && !awaits_delay(m, r));
         let no_wal = follower.zip(stalls).and_then(|(report, stalls)| missing_wal(state, report, stalls));
         // The cluster-wide problem explains why these servers are stopped.
         let is_frozen = report.and_then(|r| r.server.as_ref()).is_some_and(|server| server.frozen.is_some());
@@ -182,6 +183,14 @@ fn of_each_member<'a>(
         all.extend(report.into_iter().flat_map(|r| warnings(r).chain(checks::of_host(r))));
     }
     all
+}
+
+/// Whether a delayed standby has yet to replay its own WAL. After a restart or a change of primary, PostgreSQL streams
+/// only when it has.
+fn awaits_delay(member: &MemberStatus, report: &Report) -> bool {
+    let replays =
+        |s: &ServerReport| s.state == ServerState::Standby && s.streaming.is_none() && s.replay < s.end;
+    member.tags.contains_key("delay_s") && report.server.as_ref().is_some_and(replays)
 }
 
 /// The synchronous replication rule that requires the fewest acknowledgments. While the synchronous standbys

@@ -109,7 +109,7 @@ pub fn proxy_warnings(proxies: &[ProxyStatus], now_ms: u64) -> Vec<Problem> {
             let Some(warning) = file.warning(now_ms) else { continue };
             let advice = match file.setting.as_str() {
                 "cluster.cert" => format!(
-                    "issue a certificate that does not expire with 'tanist certs proxy {name} --to DIR', copy \
+                    "issue a certificate that does not expire with 'tanist certs proxy {name} --to NEW_DIR', copy only \
                      proxy.crt and proxy.key to the proxy, and restart it"
                 ),
                 _ => "replace the file, and reload the proxy".into(),
@@ -117,11 +117,13 @@ pub fn proxy_warnings(proxies: &[ProxyStatus], now_ms: u64) -> Vec<Problem> {
             all.push(problem("TAN0855", format!("on proxy {name}, {warning}"), &advice));
         }
         if *agents_outdated {
-            let what = format!("proxy {name} would not find the cluster after a restart");
+            let what = format!(
+                "proxy {name} would not find the cluster after a restart, because it cannot store the members' addresses"
+            );
             all.push(problem(
                 "TAN0856",
                 what,
-                "list the current members in cluster.agents of its configuration, and restart it",
+                "make the directory of its certificate writable, or update its cluster.agents and restart it",
             ));
         }
     }

@@ -211,6 +211,17 @@ fn a_standby_that_receives_no_wal_is_a_problem_and_its_delay_is_unknown() {
 }
 
 #[test]
+fn a_delayed_standby_need_not_stream_until_it_has_replayed_its_own_wal() {
+    let mut cluster = HealthyCluster::new();
+    cluster.state.members.get_mut(&NodeId::new("n2").unwrap()).unwrap().tags.delay_s = 3600;
+    cluster.server("n2").streaming = None;
+    cluster.server("n2").replay = Lsn(1);
+    assert!(!problems(&cluster.at(100)).contains("TAN0612"));
+    cluster.server("n2").replay = cluster.server("n2").end;
+    assert!(problems(&cluster.at(101)).contains("TAN0612"));
+}
+
+#[test]
 fn status_reports_stuck_commits_when_standbys_stop_acknowledging() {
     let mut cluster = HealthyCluster::new();
     cluster.leading().waiters = 3;

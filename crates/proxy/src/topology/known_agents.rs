@@ -41,7 +41,15 @@ impl KnownAgents {
 
     fn from_files(configured: &[String], files: Vec<PathBuf>) -> Self {
         let newest = files.iter().max_by_key(|file| file.metadata().and_then(|found| found.modified()).ok());
-        let text = newest.and_then(|file| text_file::read(file).ok()).unwrap_or_default();
+        let mut text = String::new();
+        if let Some(file) = newest.filter(|file| file.exists()) {
+            match text_file::read(file) {
+                Ok(read) => text = read,
+                Err(why) => {
+                    tracing::warn!(?file, %why, "could not read the stored members; asking only cluster.agents")
+                }
+            }
+        }
         let members = Mutex::new(text.split_whitespace().map(String::from).collect());
         Self { configured: configured.to_vec(), members, files, ..Self::default() }
     }
