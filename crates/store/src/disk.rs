@@ -16,6 +16,9 @@ use crate::record::CompatibilityError;
 /// The version of the file format. The content of entries and snapshots is versioned separately, in `record`.
 pub const FORMAT: u32 = 2;
 
+/// The log is read only at startup, so a larger cache would be a second copy of it.
+const CACHE_BYTES: usize = 1 << 20;
+
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 
@@ -68,7 +71,7 @@ impl RaftStorage {
         // Remove the leftover of an interrupted `rewrite_database`.
         let _ = std::fs::remove_file(path.with_extension("redb.new"));
         open_private(&path).map_err(|e| bad(e.to_string()))?;
-        let db = Database::create(&path).map_err(|e| bad(e.to_string()))?;
+        let db = open_database(&path).map_err(|e| bad(e.to_string()))?;
         File::open(dir).and_then(|d| d.sync_all()).map_err(|e| bad(e.to_string()))?;
         let storage = Self { db: Some(db), path: path.clone() };
         match storage.get("format").map_err(|e| storage.bad(e))? {
@@ -226,7 +229,11 @@ fn rewrite_database(path: &Path) -> Result<Database, Box<dyn Error>> {
     }
     std::fs::rename(&copy, path)?;
     File::open(path.parent().ok_or("the path has no parent directory")?)?.sync_all()?;
-    Ok(Database::create(path)?)
+    Ok(open_database(path)?)
+}
+
+fn open_database(path: &Path) -> Result<Database, redb::DatabaseError> {
+    Database::builder().set_cache_size(CACHE_BYTES).create(path)
 }
 
 /// Opens or creates a file that only its owner can read, because settings may hold passwords. Older versions

@@ -26,6 +26,9 @@ pub use member::RaftInbox;
 pub const TICK: Duration = Duration::from_millis(75);
 /// The log is compacted into a snapshot when it has this many entries.
 pub const COMPACT_ENTRIES: usize = 1000;
+/// The log is also compacted at this size, because it is kept in memory, and each ballot contains the
+/// members' timeline histories.
+const COMPACT_BYTES: usize = 1 << 20;
 
 /// How a member enters the Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -118,6 +118,27 @@ async fn isolated_member_commits_nothing_and_later_catches_up() {
     until(&back, "the missed change", |s| s.leadership.paused).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_of_few_large_entries_is_compacted_and_an_absent_member_catches_up() {
+    let root = tempfile::tempdir().unwrap();
+    let net = TestNetwork::default();
+    let mut stores = three(&net, root.path()).await;
+    net.cut("n3");
+    drop(stores.pop());
+    settle(&stores[0], &by("n1", Change::Pause)).await.unwrap();
+    // A command enters the log even if it is refused. These add up to 20 MB.
+    let large = by("n1", Change::CancelSwitchover { why: "x".repeat(100_000) });
+    for _ in 0..200 {
+        settle(&stores[0], &large).await.unwrap_err();
+    }
+    for name in ["n1", "n2"] {
+        let size = dir(root.path(), name).join("raft.redb").metadata().unwrap().len();
+        assert!(size < 10_000_000, "the store of {name} takes {size} bytes");
+    }
+    let back = wait_until_reopened(&net, "n3", root.path()).await;
+    until(&back, "the missed change", |s| s.leadership.paused).await;
+}
+
 /// Reopens a member's store, with retries: the previous thread holds the file until it notices that its
 /// handles are gone.
 async fn wait_until_reopened(net: &TestNetwork, name: &str, root: &Path) -> Store {

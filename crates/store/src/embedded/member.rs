@@ -13,7 +13,7 @@ use cluster::{ClusterState, Command, NodeId};
 use consensus::{CommittedEntry, Message, RaftMachine, ReadId};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::{COMPACT_ENTRIES, OutgoingMessage, TICK};
+use super::{COMPACT_BYTES, COMPACT_ENTRIES, OutgoingMessage, TICK};
 use crate::disk::{LogIdentity, RaftStorage, WriteBatch};
 use crate::handle::{
     READ_LIMIT, REPEAT, SUBMIT_LIMIT, StoreRequest, StoreStatus, SubmitError, process_number,
@@ -114,6 +114,8 @@ struct RaftNode {
     waiting: BTreeMap<u64, PendingProposal>,
     reading: BTreeMap<u64, PendingRead>,
     applied: u64,
+    /// The size of the entries applied since the last compaction.
+    applied_bytes: usize,
     snapshot_due: bool,
     voters_synced_at: Instant,
     transfer_after: Instant,
@@ -150,6 +152,7 @@ pub(super) fn spawn(parts: RaftNodeParts) -> RaftInbox {
         waiting: BTreeMap::new(),
         reading: BTreeMap::new(),
         applied: 0,
+        applied_bytes: 0,
         snapshot_due: false,
         voters_synced_at: Instant::now(),
         transfer_after: Instant::now(),
@@ -424,6 +427,7 @@ impl RaftNode {
         let mut answers = Vec::new();
         for c in committed.iter().filter(|c| c.index > done) {
             self.applied = c.index;
+            self.applied_bytes += c.data.len();
             if let Some(voters) = &c.voters {
                 let batch = WriteBatch { voters: Some(voters), ..WriteBatch::default() };
                 self.write(&batch);
@@ -459,9 +463,11 @@ impl RaftNode {
     }
 
     fn compact_log(&mut self) {
-        if self.machine.log_length() < COMPACT_ENTRIES && !self.snapshot_due {
+        let is_small = self.machine.log_length() < COMPACT_ENTRIES && self.applied_bytes < COMPACT_BYTES;
+        if is_small && !self.snapshot_due {
             return;
         }
+        self.applied_bytes = 0;
         self.snapshot_due = false;
         let data = self.codec.encode_snapshot(&self.state.borrow());
         let snapshot = self.machine.compact(self.applied, data);
