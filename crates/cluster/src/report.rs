@@ -280,6 +280,10 @@ pub struct ServerReport {
     /// of them. The primary must therefore restart first.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub limit_falls: bool,
+    /// A rewind or a clone left this standby without logical slots (before PostgreSQL 17), and a restart would now
+    /// copy one.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub restart_restores_slots: bool,
     /// The primary's logical slots (PostgreSQL 17 and newer) that a promotion of this server would lose.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsynced_slots: Vec<String>,

@@ -9,31 +9,44 @@ use serde_json::Value;
 use super::consumer::wait_until_slot_is_current;
 use super::hosts::{Life, Role};
 use crate::backups::source::command;
-use crate::harness::{TestCluster, WAIT_TIMEOUT, tanist, try_local_sql, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, try_local_sql, wait_until};
 
 const CONTENTS: &str = "SELECT count(*), sum(hashtext(ledger::text)) FROM ledger";
 const HAS_SLOT: &str = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc'";
 
 /// Waits until every member follows the primary and every candidate has the consumer's slot.
-///
-/// Before PostgreSQL 17, a standby gets a slot only when it is restarted, which the manual leaves to the operator.
 pub async fn settle(life: &Life) {
+    wait_for_slot(life, |_| ()).await;
+}
+
+/// Before PostgreSQL 17, whoever creates a slot also restarts the standbys.
+pub async fn copy_new_slot(life: &Life) {
+    wait_for_slot(life, |names| {
+        let output = command(&life.cluster, &[&["restart", "--yes"], names].concat()).output().unwrap();
+        // A standby that was just cloned requests its own restart.
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() || error.contains("already in progress"), "{error}");
+    })
+    .await;
+}
+
+async fn wait_for_slot(life: &Life, on_lacking: impl Fn(&[&str])) {
     let began = Instant::now();
     loop {
         let cluster = &life.cluster;
         let is_settled = |s: &Status| s.why_unsettled().is_none() && cluster.stage.missing_server().is_none();
+        let has_slot = |node: &PlannedNode| try_local_sql(cluster, node, HAS_SLOT).as_deref() == Ok("1");
+        let all_have_it = life.members(Role::Candidate).iter().all(has_slot);
         let status = cluster.wait_until("the cluster to settle", is_settled).await;
         let lacking = status.members.iter().filter(|member| member.note.contains("logical slot"));
         let names: Vec<&str> = lacking.map(|member| member.name.as_str()).collect();
-        let has_slot = |node: &PlannedNode| try_local_sql(cluster, node, HAS_SLOT).as_deref() == Ok("1");
-        if names.is_empty() && life.members(Role::Candidate).iter().all(has_slot) {
+        if names.is_empty() && all_have_it {
             return;
         }
         assert!(began.elapsed() < WAIT_TIMEOUT * 2, "the slot was not copied: {status:?}");
         wait_until_slot_is_current(cluster).await;
         if !names.is_empty() {
-            println!("restarting {names:?} to copy the logical slot");
-            tanist(cluster, &[&["restart", "--yes"], &names[..]].concat());
+            on_lacking(&names);
         }
     }
 }

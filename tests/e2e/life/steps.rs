@@ -5,7 +5,7 @@ use std::process::Stdio;
 use fault_matrix::fault;
 use playground::layout::PlannedNode;
 
-use super::checks::settle;
+use super::checks::{copy_new_slot, settle};
 use super::consumer::CREATE_SLOT;
 use super::hosts::{Life, Role};
 use crate::backups::commands::stdout;
@@ -120,6 +120,7 @@ async fn restore_in_place(life: &mut Life, primary: &PlannedNode) {
     stdout(&mut restore(cluster, &format!("name:{name}")));
     local_sql(cluster, &cluster.leader().await, CREATE_SLOT);
     life.start_load().await;
+    copy_new_slot(life).await;
 }
 
 async fn replace_all_hosts(life: &mut Life) {
@@ -144,6 +145,7 @@ async fn upgrade_postgresql(life: &mut Life) {
     stdout(upgrade(&life.cluster, &new).args(["--accept-pause", "--drop-slots", "--sql-file"]).arg(script));
     life.cluster.stage.plan.pg_bin = new;
     life.start_load().await;
+    copy_new_slot(life).await;
 }
 
 async fn pass_years(life: &mut Life, years: u64, standby: PlannedNode) {

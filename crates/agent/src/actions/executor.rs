@@ -456,7 +456,9 @@ impl ActionContext {
         // unless an operator requested the re-clone.
         let requested = self.view.state().members.get(&self.view.me()).is_some_and(|m| m.reinit);
         let may_return = how == RebuildMethod::Clone && !requested;
-        self.while_rebuilding(how, work, |why| may_return && precedes_replacement(why)).await
+        self.while_rebuilding(how, work, |why| may_return && precedes_replacement(why)).await?;
+        self.local.slot_copies.note_rebuild();
+        Ok(())
     }
 }
 

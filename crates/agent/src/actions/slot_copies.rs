@@ -1,7 +1,7 @@
 //! Fetches the primary's logical slots. A standby of PostgreSQL 11 to 16 keeps copies of them, and a newer
 //! one reports which slots it lacks.
 //!
-//! Nothing is fetched unless `wal_level` is `logical`. Copies that need a restart are only reported.
+//! Nothing is fetched unless `wal_level` is `logical`.
 
 use std::sync::Arc;
 use std::time::Duration;

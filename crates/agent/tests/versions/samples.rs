@@ -424,6 +424,7 @@ fn report() -> Report {
         streaming: Some(term),
         pending_restart: vec!["max_connections".into()],
         limit_falls: true,
+        restart_restores_slots: true,
         unsynced_slots: vec!["cdc".into()],
         missing_extensions: vec!["vector".into()],
         trouble: Some("none".into()),

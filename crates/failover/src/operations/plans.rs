@@ -1,4 +1,4 @@
-//! Runs scheduled tasks on the primary, by its wall clock.
+//! Starts unattended work on the primary: scheduled tasks, by its wall clock, and restarts that standbys need.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -6,7 +6,7 @@ use alloc::string::ToString;
 
 use cluster::command::Change;
 use cluster::plan::{ScheduledTask, Task};
-use cluster::report::Report;
+use cluster::report::{Report, UNCOPIED_SLOT};
 use cluster::{CommandRefusal, NodeId};
 
 use crate::election::switchover;
@@ -20,6 +20,25 @@ const TAKE_OVER_MS_MAX: u64 = 60_000;
 #[must_use]
 pub fn due(view: &View<'_>) -> Option<Change> {
     view.state.plans.iter().filter(|p| p.at_ms <= view.wall_ms).find_map(|p| step(view, p))
+}
+
+/// Restarts a standby that has lost its logical slots in a rewind or a clone. Otherwise, a few failovers would lose
+/// them on all members. A restart that would also apply settings or binaries is left to the operator.
+#[must_use]
+pub fn restore_slots(view: &View<'_>) -> Option<Change> {
+    if view.state.leadership.paused || view.state.leadership.target.is_some() {
+        return None;
+    }
+    view.data_voters().find_map(|(id, member)| {
+        let server = view.fresh(&id, view.timing().suspicion_ms)?.server.as_ref()?;
+        let changes_more = server.installed != server.version
+            || server.pending_restart.iter().any(|reason| !reason.starts_with(UNCOPIED_SLOT));
+        let streams = server.streaming == Some(view.term());
+        if !server.restart_restores_slots || changes_more || !streams || !member.leads() {
+            return None;
+        }
+        restart(view, &RestartRequest { nodes: [id.node].into(), ..RestartRequest::default() }).ok()
+    })
 }
 
 fn step(view: &View<'_>, plan: &ScheduledTask) -> Option<Change> {

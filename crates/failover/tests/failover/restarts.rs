@@ -75,6 +75,25 @@ fn primary_restarts_in_place_if_a_switchover_would_lose_a_logical_slot() {
 }
 
 #[test]
+fn rebuilt_standby_is_restarted_for_its_slots_only_if_that_changes_nothing_else() {
+    let decide = |change: fn(&mut Fixture)| {
+        let mut fixture = restart_fixture(&[]);
+        server(&mut fixture, "n2").pending_restart = vec!["logical slot cdc".into()];
+        server(&mut fixture, "n2").restart_restores_slots = true;
+        change(&mut fixture);
+        failover::plans::restore_slots(&fixture.view())
+    };
+    let servers = [(node("n2"), OLD_PID)].into();
+    assert_eq!(decide(|_| ()), Some(Change::Restart { servers, leader_first: false, anyway: false }));
+    assert_eq!(decide(|f| server(f, "n2").restart_restores_slots = false), None);
+    assert_eq!(decide(|f| server(f, "n2").pending_restart.push("shared_buffers".into())), None);
+    assert_eq!(decide(|f| server(f, "n2").installed += 1), None);
+    assert_eq!(decide(|f| f.state.leadership.paused = true), None);
+    // Commits would wait without n3.
+    assert_eq!(decide(|f| f.me.leading.get_or_insert_default().standbys.truncate(1)), None);
+}
+
+#[test]
 fn scheduled_restart_order_depends_on_pending_settings_at_run_time() {
     let mut fixture = restart_fixture(&[]);
     let task = Task::Restart { nodes: [].into(), leader_first: false, anyway: false };

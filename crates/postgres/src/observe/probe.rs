@@ -310,6 +310,7 @@ impl Prober {
             self.parts.pending.pending_restart(sql).await?;
         probe.server.unsynced_slots = self.parts.failover_slots.unsynced();
         probe.server.pending_restart.extend(self.parts.slot_copies.uncopied_slots());
+        probe.server.restart_restores_slots = self.parts.slot_copies.restart_restores_slots();
         let by_recovery_conf = !features.standby_signal && probe.server.streaming.is_some();
         if by_recovery_conf
             && upstream::has_delay(&self.pg.site.dir, self.pg.config().delay_s).is_ok_and(|has| !has)

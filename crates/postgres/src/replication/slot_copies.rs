@@ -25,7 +25,9 @@ use crate::sql::{SqlConnection, read, text};
 /// Lists logical slots with their state files, except slots still being created. PostgreSQL reads the files,
 /// so that a symbolic link cannot make the agent read a file as root.
 const SLOTS: &str = "SELECT slot_name, database, plugin, active, confirmed_flush_lsn, restart_lsn, \
-    encode(pg_read_binary_file('pg_replslot/' || slot_name || '/state'), 'base64') AS state \
+    encode(pg_read_binary_file('pg_replslot/' || slot_name || '/state'), 'base64') AS state, \
+    CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(restart_lsn) COLLATE \"C\" \
+        >= pg_walfile_name((pg_control_checkpoint()).redo_lsn) END AS recent \
     FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary AND confirmed_flush_lsn IS NOT NULL";
 const NAMES: &str = "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary \
     AND confirmed_flush_lsn IS NOT NULL AND restart_lsn IS NOT NULL";
@@ -40,6 +42,9 @@ const OLDEST: &str = "SELECT substr(f, 1, 8) || '/' || to_hex(('x' || substr(f, 
     * pg_size_bytes(current_setting('wal_segment_size'))) AS oldest \
     FROM (SELECT min(substr(name, 9) COLLATE \"C\") AS f FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$') w";
 
+/// How many restarts a standby may request after a rewind or a clone. One suffices, unless a checkpoint intervenes.
+const RESTARTS_MAX: u8 = 3;
+
 /// The primary's slots that have no local copy, by name. The value is the state that a restart would install;
 /// it is `None` until replay reaches the slot's position.
 type UncopiedSlots = std::collections::BTreeMap<String, Option<LogicalSlot>>;
@@ -51,6 +56,9 @@ pub struct LogicalSlot {
     database: String,
     plugin: String,
     confirmed: Lsn,
+    /// The slot needs no WAL from before the last checkpoint, which a standby may have removed.
+    #[serde(default)]
+    is_recent: bool,
     /// The contents of the slot's `state` file, which PostgreSQL replaces atomically.
     state: Vec<u8>,
 }
@@ -74,11 +82,26 @@ pub struct SlotCopies {
     pg: Arc<Instance>,
     settings: Arc<ConfigManager>,
     uncopied: Mutex<UncopiedSlots>,
+    restarts_left: Mutex<u8>,
 }
 
 impl SlotCopies {
     pub(crate) fn new(pg: Arc<Instance>, settings: Arc<ConfigManager>) -> Self {
-        Self { pg, settings, uncopied: Mutex::default() }
+        Self { pg, settings, uncopied: Mutex::default(), restarts_left: Mutex::default() }
+    }
+
+    /// Notes that a rewind or a clone has removed all slots. Until it has them again, the standby requests restarts.
+    /// A new slot requests none, because subscriptions create one for each table that they copy.
+    pub fn note_rebuild(&self) {
+        if self.pg.is_logical().unwrap_or(false) {
+            *self.restarts_left.lock() = RESTARTS_MAX;
+        }
+    }
+
+    /// See `ServerReport::restart_restores_slots`.
+    pub(crate) fn restart_restores_slots(&self) -> bool {
+        let restarts_left = *self.restarts_left.lock();
+        restarts_left > 0 && self.uncopied.lock().values().flatten().any(|slot| slot.is_recent)
     }
 
     /// Lists this primary's logical slots, and marks them to be maintained as copies after a demotion.
@@ -98,7 +121,8 @@ impl SlotCopies {
                 .map_err(|e| Error::BadAnswer(format!("could not decode the state of slot {name}: {e}")))?;
             durable::replace_if_changed(&directory.join(SHARED_SLOT), b"", self.pg.site.run_as)?;
             let confirmed = read(row, "confirmed_flush_lsn").unwrap_or(Lsn::ZERO);
-            Ok(LogicalSlot { name, database, plugin, confirmed, state })
+            let is_recent = text(row, "recent") == Some("t");
+            Ok(LogicalSlot { name, database, plugin, confirmed, is_recent, state })
         };
         rows.iter().filter(|row| !is_lost(row)).map(original).collect()
     }
@@ -118,6 +142,9 @@ impl SlotCopies {
         for row in rows.iter().filter(|row| text(row, "active") == Some("f")) {
             let original = originals.iter().find(|slot| slot.is_original_of(row));
             outcome = outcome.and(self.keep_copy(&sql, row, original, replay).await);
+        }
+        if outcome.is_ok() && originals.iter().all(|slot| self.pg.site.dir.slot(&slot.name).exists()) {
+            *self.restarts_left.lock() = 0;
         }
         outcome
     }
@@ -198,6 +225,9 @@ impl SlotCopies {
             return Ok(());
         }
         self.forget_uncopied_slots();
+        let mut restarts_left = self.restarts_left.lock();
+        *restarts_left = restarts_left.saturating_sub(1);
+        drop(restarts_left);
         slots.iter().try_for_each(|slot| self.place(slot))
     }
 
