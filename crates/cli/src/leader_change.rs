@@ -57,11 +57,14 @@ pub async fn wait_for_leader(
             let leader = check_new_primary(before, &now, change, to)?;
             let writes =
                 now.write_failure().map_or(" and accepts writes".into(), |p| format!(", but {}", p.what));
-            let said = format!(
+            let mut said = format!(
                 "{leader} is the primary{writes} (term {}); completed in {} ms",
                 now.term,
                 began.elapsed().as_millis()
             );
+            if change == LeaderChange::Switchover && now.why.starts_with("failover") {
+                said = format!("{said}. The switchover became a {}", now.why);
+            }
             return Ok(CommandOutcome { said, term: now.term, dry_run: false, changed: true });
         }
         if change == LeaderChange::Switchover

@@ -38,7 +38,8 @@ pub(crate) const TAKE_OVER_LIMIT: Duration = Duration::from_millis(1500);
 pub fn catch_up_limit_ms(state: &ClusterState) -> u64 {
     // With the longest grace period, the pause must still fit the proxies' hold time.
     const LIMIT_MS_MAX: u64 = 10_000;
-    state.settings.switchover_grace_ms.clamp(KEEP_UP_MS, LIMIT_MS_MAX)
+    let requested = state.leadership.target.as_ref().and_then(|target| target.grace_ms);
+    requested.unwrap_or(state.settings.switchover_grace_ms).clamp(KEEP_UP_MS, LIMIT_MS_MAX)
 }
 
 /// The requested switchover, once its time has come.

@@ -264,7 +264,9 @@ fn switchover_forecast_judges_lag_by_the_time_to_replay_it() {
         leading.standbys[0].replay_rate = rate_mb << 20;
         leading.standbys[0].replay_lag_ms = lag_ms;
         let snapshot = ClusterSnapshot { state: &fixture.state, reports: &fixture.reports };
-        let forecast = failover::forecast::switchover(snapshot, &node("n1"), Some(&node("n2")));
+        let forecast = failover::forecast::switchover(snapshot, &node("n1"), Some(&node("n2")), None);
         assert_eq!(forecast.is_ok(), is_accepted, "{lag_mb} MB at {rate_mb} MB/s: {forecast:?}");
+        let patient = failover::forecast::switchover(snapshot, &node("n1"), Some(&node("n2")), Some(5000));
+        assert_eq!(patient.is_ok(), is_accepted || rate_mb > 0);
     }
 }

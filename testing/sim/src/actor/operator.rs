@@ -121,7 +121,8 @@ fn switchover(world: &mut World, at: HostIndex, to: Option<NodeId>) -> PrecheckR
     let (state, reports) = (world.seen_by(at).clone(), reports(world, at));
     let snapshot = ClusterSnapshot { state: &state, reports: &reports };
     let by = world.hosts[at].name.clone();
-    let found = forecast::switchover(snapshot, &by, to.as_ref()).map_err(|e| (e.code(), e.to_string()))?;
+    let found =
+        forecast::switchover(snapshot, &by, to.as_ref(), None).map_err(|e| (e.code(), e.to_string()))?;
     world.said = format!("to {found}");
     Ok(Change::Switchover { to, at_ms: None, grace_ms: None })
 }

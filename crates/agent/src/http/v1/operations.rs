@@ -237,7 +237,7 @@ async fn needs_switchover(api: &ApiState, node: &NodeId, on: bool) -> Result<boo
     let me = &api.config.name;
     if on && forecast::maintenance(snapshot.forecast_input(), node)? {
         let snapshot = snapshot_with_missing_slots(&api.dispatcher, &api.shared).await;
-        forecast::switchover(snapshot.forecast_input(), me, None)?;
+        forecast::switchover(snapshot.forecast_input(), me, None, None)?;
         return Ok(true);
     }
     let change = Change::Maintain { node: node.clone(), on };

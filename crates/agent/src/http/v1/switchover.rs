@@ -73,7 +73,8 @@ async fn forecast_switchover(api: &ApiState, asked: &SwitchoverBody) -> HttpResu
     } else {
         require_room_for_backlog(api)?;
         let snapshot = fan_out::snapshot_with_missing_slots(&api.dispatcher, &api.shared).await;
-        forecast::switchover(snapshot.forecast_input(), me, asked.to.as_ref()).map(|n| n.to_string())
+        forecast::switchover(snapshot.forecast_input(), me, asked.to.as_ref(), asked.grace_ms)
+            .map(|n| n.to_string())
     };
     judged.map_err(|e| conflict(e.code(), &e.to_string(), SEE_STATUS))
 }

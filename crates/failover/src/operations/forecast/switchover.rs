@@ -19,9 +19,10 @@ pub fn switchover(
     snapshot: ClusterSnapshot<'_>,
     by: &NodeId,
     to: Option<&NodeId>,
+    grace_ms: Option<u64>,
 ) -> Result<NodeId, CommandRefusal> {
-    let change = Change::Switchover { to: to.cloned(), at_ms: None, grace_ms: None };
-    snapshot.state.apply(&Command { at_ms: 0, by: by.clone(), change })?;
+    let change = Change::Switchover { to: to.cloned(), at_ms: None, grace_ms };
+    let requested = snapshot.state.apply(&Command { at_ms: 0, by: by.clone(), change })?;
     let leader =
         snapshot.state.leadership.leader.as_ref().filter(|_| snapshot.state.leadership.phase == Phase::Open);
     let reported = leader.filter(|l| snapshot.is_reachable(l)).and_then(|l| snapshot.reports.get(&l.node));
@@ -32,7 +33,7 @@ pub fn switchover(
         };
         return Err(CommandRefusal::NoCandidate(why.into()));
     };
-    let successors = Successors { state: snapshot.state, leading: Some(leading) };
+    let successors = Successors { state: &requested, leading: Some(leading) };
     let others = snapshot.state.members.keys().filter_map(|n| snapshot.state.member_id(n));
     let voter = |m: &MemberId| snapshot.state.member(m).is_some_and(Member::is_data_voter);
     let others: Vec<MemberId> = others.filter(|m| Some(m) != leader && voter(m)).collect();
@@ -70,7 +71,7 @@ fn unready(snapshot: ClusterSnapshot<'_>, successors: &Successors<'_>, member: &
     let Some(lag) = successors.lag_bytes(member) else {
         return Some(alloc::format!("{node} is not streaming from the primary"));
     };
-    let limit_ms = catch_up_limit_ms(snapshot.state);
+    let limit_ms = catch_up_limit_ms(successors.state);
     let is_burst =
         lag < LAG_BYTES_MAX && successors.row(member).is_some_and(|row| row.replay_lag_ms < limit_ms);
     let is_paused = server.is_some_and(|server| server.replay_paused);
