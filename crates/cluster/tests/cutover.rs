@@ -4,7 +4,8 @@ mod common;
 
 use cluster::command::{Change, Command, Evidence, MemberState};
 use cluster::epoch::{
-    CutoverChange, CutoverPlan, CutoverUpdate, Purpose, RestorePlan, RevertUpdate, ShutdownPoint, UpgradePlan,
+    CutoverChange, CutoverPlan, CutoverUpdate, Epoch, Purpose, RestorePlan, RevertUpdate, ShutdownPoint,
+    UpgradePlan,
 };
 use cluster::lineage::Branch;
 use cluster::operation::{CutoverStep, OperationChange, OperationKind, Outcome};
@@ -86,6 +87,18 @@ fn last_staged_directory_begins_an_epoch_that_cannot_be_canceled() {
     assert!(matches!(ask(&s, "n1", CANCEL), Err(CommandRefusal::CannotCancel(_))));
     assert!(ask(&s, "n1", update(&s, CutoverUpdate::RollBack { why: String::new() })).is_err());
     assert_eq!(must(&s, "n2", begin(&s, operator(None, &[]))).cutover_step(), Some(CutoverStep::Start));
+}
+
+#[test]
+fn all_upgrades_and_the_last_32_restores_are_remembered() {
+    let record = |purpose| complete(&staging(&three(), purpose, &["n2"])).epochs.remove(0);
+    let mut s = ClusterState { revision: 100, ..three() };
+    s = staging(&s, restore(), &["n2"]);
+    for id in 1..=40 {
+        s.epochs.push(Epoch { id, term: Term(0), ..record(if id == 3 { upgrade() } else { restore() }) });
+    }
+    let ids: Vec<u64> = complete(&s).epochs.iter().map(|epoch| epoch.id).collect();
+    assert_eq!((ids.len(), &ids[..2]), (33, &[3, 10][..]));
 }
 
 fn revert(s: &ClusterState, revert: RevertUpdate) -> Change {

@@ -297,6 +297,7 @@ fn begin_epoch(s: &mut ClusterState, c: &Command, epoch: Epoch, rule: SyncRule) 
     let evidence = epoch.plan.participants().map(|member| member.node.clone()).collect();
     s.note(c, Reason::Elected { leader: leader.node, position: base, evidence, rule, planned: true });
     s.epochs.push(epoch);
+    super::trim::restores(s);
     s.cutover = None;
     advance(s, CutoverStep::Start);
 }

@@ -1,7 +1,11 @@
-//! Forgets old elections and removed members, so that the state does not grow with the cluster's age.
+//! Forgets old elections, old restores and removed members, so that the state does not grow with the cluster's age.
 
+use crate::epoch::Epoch;
 use crate::member::MemberState;
 use crate::state::{ClusterState, ELECTIONS_MAX, TRIM_LEVEL};
+
+/// The record of a restore in place contains three timeline histories.
+const RESTORES_MAX: usize = 32;
 
 /// Call this only when a term has just opened, because no rule of an earlier term is active then.
 ///
@@ -26,6 +30,17 @@ pub(super) fn elections(s: &mut ClusterState) {
     }
     s.elections.drain(..count);
     s.trimmed.elections += count;
+}
+
+/// Upgrades stay, because they identify the data directories and backups of earlier versions.
+pub(super) fn restores(s: &mut ClusterState) {
+    let is_restore = |epoch: &&Epoch| !epoch.plan.purpose.is_upgrade();
+    let newest_excess = s.epochs.iter().rev().filter(is_restore).nth(RESTORES_MAX).map(|epoch| epoch.id);
+    if let Some(id) = newest_excess
+        && s.level >= TRIM_LEVEL
+    {
+        s.epochs.retain(|epoch| epoch.id > id || epoch.plan.purpose.is_upgrade());
+    }
 }
 
 /// Forgets the removed member that joined first. Returns whether there was one.
