@@ -100,10 +100,16 @@ pub(crate) fn warnings(report: &Report) -> impl Iterator<Item = Problem> {
     })
 }
 
-/// What will stop standalone proxies that still work.
+/// What will stop standalone proxies that still work. An agent accepts `limit` proxies.
 #[must_use]
-pub fn proxy_warnings(proxies: &[ProxyStatus], now_ms: u64) -> Vec<Problem> {
+pub fn proxy_warnings(proxies: &[ProxyStatus], limit: usize, now_ms: u64) -> Vec<Problem> {
     let mut all = Vec::new();
+    if proxies.len() >= limit * 3 / 4 {
+        let count = proxies.len();
+        let what =
+            format!("{count} standalone proxies run, and the limit is {limit}, including those of members");
+        all.push(problem("TAN0857", what, "let several applications share a proxy"));
+    }
     for ProxyStatus { name, expiries, agents_outdated, .. } in proxies {
         for file in expiries {
             let Some(warning) = file.warning(now_ms) else { continue };

@@ -395,3 +395,10 @@ fn failed_backup_jobs_are_reported_after_one_retry() {
     cluster.state.backups.broken_chain = Some("a segment is missing".into());
     assert_eq!(cluster.backup_codes(1000), "TAN1075 TAN1071 TAN1073");
 }
+
+#[test]
+fn the_limit_on_proxies_is_reported_before_it_is_reached() {
+    let warnings = |count| assess::proxy_warnings(&vec![ProxyStatus::default(); count], 64, 0);
+    assert!(warnings(47).is_empty());
+    assert_eq!(warnings(48)[0].code, "TAN0857");
+}

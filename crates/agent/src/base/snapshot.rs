@@ -19,6 +19,7 @@ use failover::forecast::ClusterSnapshot;
 use failover::rds::Ages;
 use itertools::Itertools;
 use os::sync::Mutex;
+use peers::subscribers::SUBSCRIBERS_MAX;
 use peers::subscribers::Subscriber;
 use peers::{Principal, Subscribers};
 use tokio::sync::{Notify, watch};
@@ -197,7 +198,7 @@ impl SharedSnapshot {
             })
             .collect();
         let mut status = Status { proxies: self.proxy_statuses(), member_proxies, ..snapshot.status() };
-        status.problems.extend(assess::proxy_warnings(&status.proxies, clock::unix_ms()));
+        status.problems.extend(assess::proxy_warnings(&status.proxies, SUBSCRIBERS_MAX, clock::unix_ms()));
         status
     }
 

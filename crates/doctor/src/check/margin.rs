@@ -19,6 +19,7 @@ pub fn known(facts: &ClusterFacts) -> Vec<Finding> {
                 (Severity::Warning, "The member cannot take part in a failover until it has joined.")
             }
             "TAN0855" | "TAN0856" => (Severity::Warning, "Its clients will then have no database."),
+            "TAN0857" => (Severity::Warning, "Agents refuse proxies beyond the limit."),
             // Backups do not affect a failover.
             code if ("TAN1070"..="TAN1083").contains(&code) => (Severity::Warning, ""),
             _ => (Severity::Critical, ""),
