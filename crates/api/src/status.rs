@@ -205,6 +205,12 @@ impl Status {
 }
 
 impl MemberStatus {
+    /// Whether this is a delayed standby.
+    #[must_use]
+    pub fn is_delayed(&self) -> bool {
+        self.tags.contains_key("delay_s")
+    }
+
     fn why_unhealthy(&self) -> Option<String> {
         if self.standing == "voter" && matches!(self.state.as_str(), "running" | "streaming") {
             return None;

@@ -190,7 +190,7 @@ fn of_each_member<'a>(
 fn awaits_delay(member: &MemberStatus, report: &Report) -> bool {
     let replays =
         |s: &ServerReport| s.state == ServerState::Standby && s.streaming.is_none() && s.replay < s.end;
-    member.tags.contains_key("delay_s") && report.server.as_ref().is_some_and(replays)
+    member.is_delayed() && report.server.as_ref().is_some_and(replays)
 }
 
 /// The synchronous replication rule that requires the fewest acknowledgments. While the synchronous standbys

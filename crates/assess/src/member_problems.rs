@@ -61,7 +61,7 @@ fn no_wal_advice(m: &MemberStatus) -> &'static str {
         "starting" | "cloning" => {
             "streaming begins once its agent has started PostgreSQL; if the problem persists, read the agent's log"
         }
-        _ if m.tags.contains_key("delay_s") && m.state == "catching-up" => {
+        _ if m.is_delayed() && m.state == "catching-up" => {
             "a delayed standby streams again once it has replayed the WAL that it has; otherwise read its PostgreSQL log"
         }
         _ => "check its disk, its connection to the primary's PostgreSQL port, and its PostgreSQL log",

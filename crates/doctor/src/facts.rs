@@ -95,7 +95,7 @@ impl ClusterFacts {
     }
 
     pub(crate) fn is_delayed(&self, name: &str) -> bool {
-        self.followers().any(|member| member.name == name && member.tags.contains_key("delay_s"))
+        self.followers().any(|member| member.name == name && member.is_delayed())
     }
 
     /// The standbys in the status, whether they answered or not.

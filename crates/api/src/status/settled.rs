@@ -30,8 +30,7 @@ impl Status {
 
     fn why_behind(&self, member: &MemberStatus) -> Option<String> {
         // A delayed standby streams only once it has replayed the WAL that it has.
-        if member.tags.contains_key("delay_s") && matches!(member.state.as_str(), "catching-up" | "streaming")
-        {
+        if member.is_delayed() && matches!(member.state.as_str(), "catching-up" | "streaming") {
             return None;
         }
         if let Some(why) = member.why_unhealthy() {

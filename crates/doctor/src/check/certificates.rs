@@ -42,7 +42,9 @@ fn of_members(facts: &ClusterFacts) -> Vec<Finding> {
         let left = host.checkup.certificate_ends_ms?.saturating_sub(host.checkup.answered_ms);
         let when = if left == 0 { "has expired".to_string() } else { format!("expires in {}", span(left)) };
         let fix = match left {
-            0 => format!("run 'tanist member add {name}', then 'tanist join --renew' on that host"),
+            0 => format!(
+                "if {name} does not renew it within minutes, run 'tanist member add {name}', then 'tanist join --renew' on that host"
+            ),
             _ => "run 'tanist certs rotate', with --authority if 'tanist certs show' lists the CA as \
                  expiring"
                 .into(),

@@ -95,10 +95,7 @@ pub fn logical(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(leader) = facts.leader() else { return Vec::new() };
     let lacking = |s: &SlotDiagnostics| -> Vec<&str> {
         let has_copy = |m: &MemberFacts<'_>| m.server.slots.iter().any(|o| o.logical && o.name == s.name);
-        let is_delayed = |m: &MemberFacts<'_>| {
-            facts.followers().any(|f| f.name == m.name && f.tags.contains_key("delay_s"))
-        };
-        facts.standbys().filter(|m| !has_copy(m) && !is_delayed(m)).map(|m| m.name).collect()
+        facts.standbys().filter(|m| !has_copy(m) && !facts.is_delayed(m.name)).map(|m| m.name).collect()
     };
     let copied = |s: &SlotDiagnostics| facts.standbys().next().is_some() && lacking(s).is_empty();
     let by_restart = leader.server.version < FAILOVER_SLOTS_SINCE;

@@ -37,7 +37,7 @@ pub fn behind(facts: &ClusterFacts) -> Vec<Finding> {
     };
     let finding = |m: &api::status::MemberStatus| {
         // A delayed standby lags on purpose, and receives more WAL only after replaying what it has.
-        if m.tags.contains_key("delay_s") {
+        if m.is_delayed() {
             return None;
         }
         let before = facts.before.members.iter().find(|b| b.name == m.name)?;

@@ -147,7 +147,7 @@ fn members(page: &mut MetricsPage, s: &Status, snapshot: &Snapshot, me: &str) {
     each(
         "member_may_lag",
         "1 for each member that is under maintenance, or is a delayed standby that replays its own WAL.",
-        &|m| f64::from(u8::from(m.maintenance || m.tags.contains_key("delay_s") && m.state == "catching-up")),
+        &|m| f64::from(u8::from(m.maintenance || m.is_delayed() && m.state == "catching-up")),
     );
     page.family("member_state", "gauge", "1 for each member, with its role and state as in `/v1/status`.");
     s.members.iter().for_each(|m| {
