@@ -22,10 +22,10 @@ pub use connect::{TlsTrust, is_loopback};
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 /// Timeout for a request that may have to wait for the backup repository, or for other slow work.
 pub const REPOSITORY_ANSWER_LIMIT: Duration = Duration::from_secs(75);
-/// The error code of a request that has listed a part of a large archive, and continues when it is repeated.
-const STILL_LISTING: &str = "TAN1047";
+/// The error codes of requests that have done a part of their work, and continue when they are repeated.
+const UNFINISHED: [&str; 2] = ["TAN1047", "TAN1137"];
 /// That allows about four hours.
-const LISTING_REQUESTS_MAX: usize = 250;
+const REPETITIONS_MAX: usize = 250;
 /// Timeout for connecting, including the TLS handshake.
 pub const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 /// How long `Client::best` waits for each further response once it has one.
@@ -176,9 +176,9 @@ impl Client {
     /// A mutating request must not run twice, so it goes to the next agent only if the previous one certainly
     /// did not receive it or is no longer a member. Otherwise the error is [`ClientError::Unknown`].
     pub async fn call<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, ClientError> {
-        for _ in 1..LISTING_REQUESTS_MAX {
+        for _ in 1..REPETITIONS_MAX {
             match self.call_once(&call).await {
-                Err(ClientError::Refused(problem)) if problem.code == STILL_LISTING => {}
+                Err(ClientError::Refused(problem)) if UNFINISHED.contains(&problem.code.as_str()) => {}
                 answer => return answer,
             }
         }

@@ -17,19 +17,23 @@ use crate::rpc::{
 
 /// The timeout for asking a member for its progress. It is short, because progress is optional.
 const PROGRESS_LIMIT: Duration = Duration::from_millis(250);
+/// How long a call waits for the removal of old files, which grows with the database.
+const REMOVAL_WAIT: Duration = Duration::from_secs(50);
+const STILL_REMOVING: &str = "the old files are still being removed";
 
 /// Answers outside the heartbeat thread, and completes the work even if the caller disconnects.
 pub(crate) async fn answer(service: Arc<CutoverService>, call: CutoverCall) -> CallResult {
     let runtime = service.context.runtime.clone();
+    let removes = matches!(call, CutoverCall::RemoveOld { .. });
     let answering = async move {
-        let tidies = matches!(
-            call,
-            CutoverCall::RemoveOld { .. } | CutoverCall::Upgrade(UpgradeCall::UpdateExtension { .. })
-        );
+        let tidies = removes || matches!(call, CutoverCall::Upgrade(UpgradeCall::UpdateExtension { .. }));
         let answer = match call {
             CutoverCall::Progress => to_answer(service.progress.lock().clone()),
             CutoverCall::RemoveOld { up_to } => {
-                to_answer(service.discard(move |old| old.id() <= up_to && old.is_installed()).await?)
+                let was_removing = service.removal.try_lock().is_err();
+                let _alone = service.removal.lock().await;
+                let had_files = service.discard(move |old| old.id() <= up_to && old.is_installed()).await?;
+                to_answer(had_files || was_removing)
             }
             CutoverCall::UndoCheck(id) => to_answer(service.undo_check(id)),
             CutoverCall::Upgrade(call) => service.upgrades.answer(call).await,
@@ -39,7 +43,10 @@ pub(crate) async fn answer(service: Arc<CutoverService>, call: CutoverCall) -> C
         }
         answer
     };
-    runtime.spawn(answering).await.map_err(|why| why.to_string())?
+    let task = runtime.spawn(answering);
+    let ended =
+        if removes { timeout(REMOVAL_WAIT, task).await.map_err(|_| STILL_REMOVING)? } else { task.await };
+    ended.map_err(|why| why.to_string())?
 }
 
 /// Calls a member, which may be this one.
@@ -89,6 +96,8 @@ pub(crate) async fn remove_old_files(service: &Arc<CutoverService>) -> Result<Ve
     let (removed, failures): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().partition_result();
     if failures.is_empty() {
         Ok(removed.into_iter().flatten().collect())
+    } else if failures.iter().all(|why| why.ends_with(STILL_REMOVING)) {
+        Err(CodedError::new("TAN1137", format!("{}. Repeat the request", failures.join("; "))))
     } else {
         Err(failed(failures.join("; ")))
     }

@@ -30,6 +30,8 @@ pub(crate) struct CutoverService {
     pub(super) undo: Mutex<(u64, UndoCheck)>,
     /// Notified when a command has removed old files or updated an extension.
     pub(super) tidied: Notify,
+    /// Held while old files are being removed.
+    pub(super) removal: tokio::sync::Mutex<()>,
 }
 
 impl CutoverService {
@@ -42,6 +44,7 @@ impl CutoverService {
             progress: Mutex::default(),
             undo: Mutex::default(),
             tidied: Notify::new(),
+            removal: tokio::sync::Mutex::default(),
         }
     }
 
