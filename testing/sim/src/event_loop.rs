@@ -70,6 +70,7 @@ impl World {
                 self.try_receive(at)
             }
             SimEvent::Receive(..) => {}
+            SimEvent::Replay(at) => self.replay(at),
             SimEvent::StartupReloads(at, generation) => self.reload_startup(at, generation),
             SimEvent::CheckpointerReloads(at, generation) => self.reload_checkpointer(at, generation),
             SimEvent::SenderReloads(id) => self.reload_sender(id),

@@ -90,6 +90,7 @@ fn tags(mut tags: Tags, words: &[String]) -> Result<Tags, String> {
             "upstream" if value.is_empty() => tags.upstream = None,
             "upstream" => tags.upstream = Some(NodeId::new(value).map_err(|e| e.to_string())?),
             "no_failover" => tags.no_failover = value == "true",
+            "delay_s" => tags.delay_s = value.parse().map_err(|_| format!("'{value}' is not a number"))?,
             "no_sync" => tags.no_sync = value == "true",
             "no_vote" => tags.no_vote = value == "true",
             other => return Err(format!("unknown tag '{other}'")),

@@ -101,6 +101,8 @@ pub struct Server {
     pub credential: Option<Term>,
     pub receiver: Option<WalReceiver>,
     pub replay_paused: bool,
+    /// When a delayed standby will replay next, and up to which record.
+    pub replay_due: Option<(Micros, usize)>,
     /// Processes that a signal has stopped.
     pub stopped: BTreeSet<Process>,
     /// The outgoing stream of each active replication slot.

@@ -16,7 +16,7 @@
 //! durability quorum | durability quorum-relaxed | durability async | acks 2
 //! restart [n1 n2] [leader-first] [anyway] | maintenance n2 on | maintenance n2 off | reload
 //! detection 5000                          set failure_detection_ms
-//! tag n3 zone=b upstream=n2 no_sync       set tags; also no_failover and no_vote
+//! tag n3 zone=b upstream=n2 no_sync       set tags; also no_failover, no_vote and delay_s=5
 //! zones on                                make commits wait for a standby in another zone
 //! maybe switchover n2                     run an operator command and ignore any failure
 //! forfeit w1                              allow the loss of this write

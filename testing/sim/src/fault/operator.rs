@@ -16,7 +16,7 @@ pub(super) const FAULT: Fault = Fault {
 };
 
 /// Resets the tags that random scenarios set.
-pub(crate) const DEFAULT_TAGS: &str = "no_sync=false no_failover=false no_vote=false upstream=";
+pub(crate) const DEFAULT_TAGS: &str = "no_sync=false no_failover=false no_vote=false delay_s=0 upstream=";
 
 fn draw(rng: &mut Rng, topology: &Topology) -> Option<String> {
     let node = rng.of(topology.data.as_slice()).clone();
@@ -45,7 +45,8 @@ fn draw(rng: &mut Rng, topology: &Topology) -> Option<String> {
         21 => format!("maybe maintenance {node} on"),
         22 | 23 => format!("maybe maintenance {node} off"),
         24 => format!("maybe tag {node} {}", rng.of(&["no_sync", "no_failover", "no_vote"])),
-        25 | 26 => format!("maybe tag {node} {}", DEFAULT_TAGS),
+        25 => format!("maybe tag {node} {DEFAULT_TAGS}"),
+        26 => format!("maybe tag {node} delay_s=3"),
         27 | 28 => format!("maybe tag {node} upstream={}", rng.of(topology.data.as_slice())),
         _ => "maybe switchover".to_string(),
     })

@@ -45,6 +45,8 @@ pub enum SimEvent {
     Ready(HostIndex, u32),
     /// A standby tries to stream.
     Receive(HostIndex, u32),
+    /// The delay of a standby has passed.
+    Replay(HostIndex),
     StartupReloads(HostIndex, u32),
     CheckpointerReloads(HostIndex, u32),
     SenderReloads(u64),

@@ -59,7 +59,12 @@ impl World {
             self.hosts[at].server.recovery_failed = true;
             return self.kill_server(at);
         }
+        let replayed = host.server.replayed;
         self.hosts[at].server.recover();
+        if self.replay_delay(at) > 0 && self.hosts[at].server.signal_file {
+            self.hosts[at].server.replayed = replayed.min(self.hosts[at].server.replayed);
+            self.replay(at);
+        }
         if !self.hosts[at].server.signal_file {
             self.hosts[at].server.state = ServerState::Primary;
         }

@@ -35,7 +35,8 @@ impl World {
         let s = &host.server;
         let wanted = s.state == ServerState::Standby && s.receiver.is_none() && host.up;
         let Some((up, term)) = s.upstream_live.filter(|_| wanted) else { return };
-        if host.paused || s.stopped.contains(&Process::Startup) || s.replay_paused || s.replays(self.now) {
+        let has_local_wal = s.replay_paused || s.replays(self.now) || self.awaits_delay(down);
+        if host.paused || s.stopped.contains(&Process::Startup) || has_local_wal {
             return self.after(ms(50), SimEvent::Receive(down, self.hosts[down].server.generation));
         }
         // Connecting requires the password file for the upstream's term to be on disk, even if the startup
@@ -228,12 +229,39 @@ impl World {
         self.pump_all(down);
     }
 
-    /// Replays the flushed WAL, unless replay is paused or stopped.
+    /// Replays the flushed WAL, unless replay is paused, stopped or delayed.
     pub(crate) fn replay(&mut self, at: HostIndex) {
+        let delay = self.replay_delay(at);
         let s = &mut self.hosts[at].server;
-        if s.state == ServerState::Standby && !s.replay_paused && s.works(Process::Startup) {
-            s.replayed = s.wal.flushed;
+        if s.state != ServerState::Standby || s.replay_paused || !s.works(Process::Startup) {
+            return;
         }
+        if delay == 0 {
+            s.replayed = s.wal.flushed;
+            return;
+        }
+        if let Some((_, count)) = s.replay_due.take_if(|(due, _)| *due <= self.now) {
+            s.replayed = s.replayed.max(count).min(s.wal.flushed);
+        }
+        if s.replay_due.is_none() && s.replayed < s.wal.flushed {
+            s.replay_due = Some((self.now + delay, s.wal.flushed));
+            self.after(delay, SimEvent::Replay(at));
+        }
+    }
+
+    /// `recovery_min_apply_delay`, which the agent removes once its member is elected.
+    pub(crate) fn replay_delay(&self, at: HostIndex) -> Micros {
+        let name = &self.hosts[at].name;
+        match self.truth.members.get(name) {
+            Some(member) if !self.truth.is_led_by(name) => ms(1000 * u64::from(member.tags.delay_s)),
+            _ => 0,
+        }
+    }
+
+    /// Whether a delayed standby has WAL left to replay. Until then, it does not start a walreceiver.
+    fn awaits_delay(&self, at: HostIndex) -> bool {
+        let s = &self.hosts[at].server;
+        self.replay_delay(at) > 0 && s.replay_due.is_some_and(|(due, _)| due >= self.now)
     }
 
     /// Sends a standby status update, which acknowledges the flushed WAL.
