@@ -5,6 +5,7 @@
 //! from Tanist's first release never had one. A standby that is one record behind would then fail forever
 //! with "requested WAL segment ... has already been removed".
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -16,7 +17,7 @@ use os::{RunAs, durable};
 use crate::control_file::ControlFile;
 use crate::error::WalError;
 use crate::history;
-use crate::segment::Segment;
+use crate::segment::{self, Segment};
 
 /// A temporary name that PostgreSQL removes at startup if we are interrupted (`RemoveTempXlogFiles`).
 pub(super) const TEMP_FILE: &str = "xlogtemp.tanist";
@@ -30,17 +31,32 @@ pub fn fill(pgdata: &Path, timeline: Timeline, owner: RunAs) -> Result<usize, Wa
     let form = ControlFile::read(pgdata)?.form()?;
     let lineage = history::lineage(&pg_wal, timeline)?;
     let all: Vec<Timeline> = lineage.ancestors.iter().map(|b| b.timeline).chain([lineage.timeline]).collect();
+    // Looking for each file by name would take the square of the history's length.
+    let mut present: BTreeMap<u64, BTreeSet<Timeline>> = BTreeMap::new();
+    for Segment { timeline, number } in segment::list(&pg_wal, form.segment_bytes)? {
+        present.entry(number).or_default().insert(timeline);
+    }
     let mut made = 0;
     for (i, branch) in lineage.ancestors.iter().enumerate() {
         let (number, shared) = (form.segment_of(branch.end.0), branch.end.0 % u64::from(form.segment_bytes));
         let path = |timeline| pg_wal.join(Segment { timeline, number }.file_name(form.segment_bytes));
+        let Some(timelines) = present.get_mut(&number) else { continue };
+        let later = &all[i + 1..];
+        let child = later[0];
+        if shared == 0 || timelines.contains(&child) {
+            continue;
+        }
         // The bytes before the switch point are the same in the parent and in all later timelines.
-        let (older, later) = all.split_at(i + 1);
-        let source = later.iter().chain(older.last()).map(|t| path(*t)).find(|p| p.exists());
-        let Some(wanted) = later.first().map(|t| path(*t)) else { continue };
-        let Some(source) = source.filter(|_| shared > 0 && !wanted.exists()) else { continue };
+        let sources = later.iter().chain([&branch.timeline]).filter(|t| timelines.contains(t));
+        // The server is running, so the listing may be out of date.
+        let Some(source) = sources.map(|t| path(*t)).find(|file| file.exists()) else { continue };
+        let wanted = path(child);
+        if wanted.exists() {
+            continue;
+        }
         copy(&source, &pg_wal.join(TEMP_FILE), shared, u64::from(form.segment_bytes), owner)?;
         fs::rename(pg_wal.join(TEMP_FILE), &wanted).map_err(WalError::write("rename a file to", &wanted))?;
+        timelines.insert(child);
         made += 1;
     }
     if made > 0 {
