@@ -320,6 +320,7 @@ impl ActionContext {
             return Err(cancelled_error("promotion was already attempted in this term"));
         }
         self.create_first_slots();
+        self.local.roles.forget_written();
         if self.hooks.has_pre_promote() {
             self.run_pre_promote_hook(term).await?;
         }

@@ -186,9 +186,8 @@ pub async fn maintain_slots_and_roles(
         if waits && updated_for == inputs && updated_at.elapsed() < MAINTENANCE_INTERVAL {
             continue;
         }
-        if state == ServerState::Standby {
-            local.roles.forget_written();
-        } else if view.leads()
+        if state == ServerState::Primary
+            && view.leads()
             && let Err(why) = local.roles.repair_objects().await
         {
             let why = why.to_string();

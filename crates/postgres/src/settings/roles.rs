@@ -156,8 +156,7 @@ impl Roles {
         Ok(())
     }
 
-    /// Clears the roles' fingerprint on a standby, so that another primary's changes cause no warning after a
-    /// promotion.
+    /// Clears the roles' fingerprint before a promotion, so that another primary's changes cause no warning.
     pub fn forget_written(&self) {
         *self.written.lock() = None;
     }
