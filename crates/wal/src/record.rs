@@ -297,7 +297,10 @@ impl<'a> RecordReader<'a> {
         if crc != u32_at(&record.header, CHECKED_HEADER) {
             return ReadAttempt::Ended(EndReason::Checksum);
         }
-        let timeline = self.lineage.owner_of(Lsn(start));
+        // This runs for every record, and a history can be long. `history::parse` has ordered its switch points.
+        let ancestors = &self.lineage.ancestors;
+        let ancestor = ancestors.get(ancestors.partition_point(|branch| branch.end <= Lsn(start)));
+        let timeline = ancestor.map_or(self.lineage.timeline, |branch| branch.timeline);
         let mut whole = Record {
             start: Lsn(start),
             end: Lsn(after),
@@ -319,8 +322,8 @@ impl<'a> RecordReader<'a> {
         };
         let Some(end) = end else { return ReadAttempt::Ended(EndReason::Torn(Lsn(after))) };
         whole.end = Lsn(end);
-        match self.lineage.end_of(timeline) {
-            Some(switch) if whole.end > switch => ReadAttempt::Ended(EndReason::PastSwitch),
+        match ancestor {
+            Some(branch) if whole.end > branch.end => ReadAttempt::Ended(EndReason::PastSwitch),
             Some(_) | None => ReadAttempt::Whole(whole),
         }
     }
