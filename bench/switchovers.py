@@ -30,6 +30,11 @@ class Playground:
         command = [str(self.binary), *words]
         return subprocess.run(command, cwd=self.directory, check=True, stdout=subprocess.PIPE, text=True).stdout
 
+    def start(self, *options: str) -> tuple[str, list[int]]:
+        """Returns the address of the proxy, and the agents' process IDs."""
+        document = json.loads(self.run("playground", "up", "--json", *options))
+        return document["write_url"], [node["agent_pid"] for node in document["nodes"]]
+
 
 def longest_pause_ms(cursor: psycopg2.extensions.cursor, done: threading.Event) -> float:
     commits = [time.monotonic()]
@@ -92,25 +97,33 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", type=Path, default=Path("target/release/tanist"))
     parser.add_argument("--count", type=int, default=1000, help="the number of switchovers")
+    parser.add_argument("--dir", default="/var/tmp", help="the parent directory of the cluster")
+    parser.add_argument("--keep", action="store_true", help="keep the files of the aged cluster")
     options = parser.parse_args()
     tenth = options.count // 10
     if tenth < 1:
         sys.exit("bench: --count must be at least 10")
-    directory = Path(tempfile.mkdtemp(prefix="tanist-switchovers-", dir="/var/tmp"))
+    directory = Path(tempfile.mkdtemp(prefix="tanist-switchovers-", dir=options.dir))
     directory.chmod(0o755)
     playground = Playground(options.binary.resolve(), directory)
     try:
-        document = json.loads(playground.run("playground", "up", "--base-port", "0", "--json"))
-        agents = [node["agent_pid"] for node in document["nodes"]]
+        url, agents = playground.start("--base-port", "0")
         print_row(["Switchovers", *COLUMNS])
         print_row(["--:"] * 5)
         rows = []
         for part in range(1, 11):
-            rows.append(measure(playground, document["write_url"], agents, tenth))
+            rows.append(measure(playground, url, agents, tenth))
             print_row([str(part * tenth), *(f"{value:.0f}" for value in rows[-1])])
         print_row(["Ratio", *(f"{last / first:.2f}" for first, last in zip(rows[0], rows[-1], strict=True))])
+        # New agents with the same history show how much of the growth that history explains.
+        playground.run("playground", "down")
+        url, agents = playground.start()
+        print_row(["Restarted", *(f"{value:.0f}" for value in measure(playground, url, agents, tenth))])
     finally:
         playground.run("playground", "down")
+    if options.keep:
+        print(f"The cluster is in {directory}.")
+        return
     playground.run("playground", "down", "--wipe", "--yes")
     directory.rmdir()
 
