@@ -32,7 +32,7 @@ fn soak_a_long_life_spans_twelve_years() {
 async fn live(name: &str, random: Random, all: Vec<Step>) {
     let began = std::time::Instant::now();
     let mut life = Life::begin(name, random).await;
-    checks::copy_new_slot(&life).await;
+    checks::restart_for_slot(&life).await;
     for (number, step) in (1..).zip(all) {
         println!("seed {}, step {number} at {:.0?}: {step:?}", life.random.seed, began.elapsed());
         life.start_load().await;

@@ -19,8 +19,8 @@ pub async fn settle(life: &Life) {
     wait_for_slot(life, |_| ()).await;
 }
 
-/// Before PostgreSQL 17, whoever creates a slot also restarts the standbys.
-pub async fn copy_new_slot(life: &Life) {
+/// Before PostgreSQL 17, the operator who creates a slot or adds members also restarts the standbys that lack it.
+pub async fn restart_for_slot(life: &Life) {
     wait_for_slot(life, |names| {
         let output = command(&life.cluster, &[&["restart", "--yes"], names].concat()).output().unwrap();
         // A standby that was just cloned requests its own restart.

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use fault_matrix::fault;
 use playground::layout::PlannedNode;
 
-use super::checks::{copy_new_slot, settle};
+use super::checks::restart_for_slot;
 use super::consumer::CREATE_SLOT;
 use super::hosts::{Life, Role};
 use crate::backups::commands::stdout;
@@ -120,14 +120,15 @@ async fn restore_in_place(life: &mut Life, primary: &PlannedNode) {
     stdout(&mut restore(cluster, &format!("name:{name}")));
     local_sql(cluster, &cluster.leader().await, CREATE_SLOT);
     life.start_load().await;
-    copy_new_slot(life).await;
+    restart_for_slot(life).await;
 }
 
 async fn replace_all_hosts(life: &mut Life) {
     let old = life.cluster.stage.plan.nodes.clone();
     let roles = [Role::Candidate, Role::Candidate, Role::Candidate, Role::Delayed, Role::Witness];
     let new = roles.map(|role| life.add_host(role));
-    settle(life).await;
+    // More members need a higher `max_replication_slots`, and a restart that applies a setting is never automatic.
+    restart_for_slot(life).await;
     tanist(&life.cluster, &["switchover", "--to", new[0].name.as_str(), "--yes"]);
     for node in &old {
         life.remove_host(node).await;
@@ -145,7 +146,7 @@ async fn upgrade_postgresql(life: &mut Life) {
     stdout(upgrade(&life.cluster, &new).args(["--accept-pause", "--drop-slots", "--sql-file"]).arg(script));
     life.cluster.stage.plan.pg_bin = new;
     life.start_load().await;
-    copy_new_slot(life).await;
+    restart_for_slot(life).await;
 }
 
 async fn pass_years(life: &mut Life, years: u64, standby: PlannedNode) {
