@@ -258,6 +258,7 @@ fn switchover_forecast_judges_lag_by_the_time_to_replay_it() {
         (6, 2, 3000, 5000, true),
     ] {
         let mut fixture = OperationsFixture::new();
+        fixture.state.level = cluster::state::LEVEL;
         fixture.state.settings.switchover_grace_ms = grace_ms;
         let leading = fixture.report("n1").leading.as_mut().expect("n1 is the primary");
         leading.end = Lsn(lag_mb << 20);
