@@ -65,7 +65,6 @@ impl VipLeaseSender {
 
 /// Sends the current lease to the guard periodically, until the sender is dropped.
 async fn renew_lease(guard: Guard, mut leases: watch::Receiver<Option<VipLease>>) {
-    let free = |hold: &Option<VipLease>| hold.is_some_and(|h| h.are_free);
     let mut refused = None;
     while let Some(hold) = leases.wait_for(Option::is_some).await.ok().and_then(|hold| *hold) {
         let error = guard.hold(hold).await.map_err(|why| why.to_string()).err();
@@ -73,8 +72,8 @@ async fn renew_lease(guard: Guard, mut leases: watch::Receiver<Option<VipLease>>
             tracing::warn!(%why, "the guard could not hold the virtual IP");
         }
         refused = error;
-        // Renew at once when the old primary has released the addresses, because clients are waiting.
-        let freed = leases.wait_for(|now| free(now) && !hold.are_free);
-        let _ = timeout(RENEW_INTERVAL, freed).await.map(drop);
+        // Clients may be waiting for the addresses, or the guard's lease may be about to expire.
+        let is_better = |new: VipLease| new.are_free && !hold.are_free || new.until_ms > hold.until_ms;
+        let _ = timeout(RENEW_INTERVAL, leases.wait_for(|new| new.is_some_and(is_better))).await.map(drop);
     }
 }

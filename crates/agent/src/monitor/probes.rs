@@ -158,7 +158,8 @@ pub async fn read_store(store: Store, asked: Arc<Notify>, events: EventSender) {
         if let Ok(state) = store.read().await {
             let _ = events.send(ControllerEvent::StoreRead(started, state.leadership.term));
         }
-        sleep(READ).await;
+        // Leases count from the start of a read, so the next one is overdue after a slow or failed read.
+        sleep(READ.saturating_sub(clock::now().since(started))).await;
     }
 }
 

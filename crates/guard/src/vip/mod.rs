@@ -157,6 +157,8 @@ impl VipHandle {
 
 struct Vip {
     net: IpNet,
+    /// The end of the address's kernel lifetime, on `CLOCK_BOOTTIME`.
+    expires_ms: u64,
     /// When the address was added, when it was last renewed, and how often it was announced.
     held: Option<(Instant, Instant, usize)>,
     /// The earliest time of the next attempt to add the address.
@@ -171,7 +173,7 @@ struct VipManager {
 
 impl VipManager {
     fn new(config: VipConfig, shared: Arc<SharedLease>) -> Self {
-        let vip = |net| Vip { net, held: None, retry_at: Instant::now() };
+        let vip = |net| Vip { net, expires_ms: 0, held: None, retry_at: Instant::now() };
         let vips = config.addresses.into_iter().map(vip).collect();
         Self { interface: config.interface, vips, shared }
     }
@@ -214,6 +216,14 @@ fn lifetime_s(left_ms: u64) -> Option<u32> {
     u32::try_from(left_ms.saturating_sub(EXPIRY_MARGIN_MS) / 1000).ok().filter(|s| *s > 0)
 }
 
+/// The kernel lifetime to set now, if a renewal is due. It never shortens the lifetime that remains. The last second
+/// is renewed on every pass, so that rounding does not take it from a primary that waits for a Raft election.
+fn renewal_s(lease_left_ms: u64, lifetime_left_ms: u64, since_renewal: Duration) -> Option<u32> {
+    let seconds = lifetime_s(lease_left_ms)?;
+    let is_due = since_renewal >= RENEW || lifetime_left_ms < 1000;
+    (is_due && u64::from(seconds) * 1000 > lifetime_left_ms).then_some(seconds)
+}
+
 impl Vip {
     fn take(&mut self, interface: &str, shared: &SharedLease) {
         self.retry_at = Instant::now() + RETRY_INTERVAL;
@@ -228,6 +238,7 @@ impl Vip {
             }
             // The lease may have expired during the probe.
             let Some(seconds) = left_ms(shared).and_then(lifetime_s) else { return Ok(false) };
+            self.expires_ms = boottime_ms() + u64::from(seconds) * 1000;
             link::add(interface, self.net, seconds).map(|()| true)
         });
         match taken {
@@ -244,9 +255,8 @@ impl Vip {
 
     fn renew(&mut self, interface: &str, shared: &SharedLease) {
         let Some((since, renewed, announced)) = &mut self.held else { return };
-        if renewed.elapsed() >= RENEW
-            && let Some(seconds) = left_ms(shared).and_then(lifetime_s)
-        {
+        let lifetime_left_ms = self.expires_ms.saturating_sub(boottime_ms());
+        if let Some(seconds) = renewal_s(left_ms(shared).unwrap_or(0), lifetime_left_ms, renewed.elapsed()) {
             // If the address expired while the guard was stalled, another host may have it by now.
             if matches!(link::find(self.net.addr()), Ok(None)) {
                 log_line!("virtual IP {} is no longer assigned to {interface}", self.net.addr());
@@ -254,11 +264,12 @@ impl Vip {
                 return;
             }
             *renewed = Instant::now();
-            if let Err(why) = link::add(interface, self.net, seconds) {
-                log_line!(
+            match link::add(interface, self.net, seconds) {
+                Ok(()) => self.expires_ms = boottime_ms() + u64::from(seconds) * 1000,
+                Err(why) => log_line!(
                     "TAN0522: could not renew virtual IP {} on {interface}: {why}; retrying",
                     self.net.addr()
-                );
+                ),
             }
         }
         let later = |n: usize| ANNOUNCE_LATER * u32::try_from(n + 1 - ANNOUNCE_MS.len()).unwrap_or(u32::MAX);
@@ -302,5 +313,20 @@ mod tests {
             assert!(ends <= left + 750, "{left}");
         }
         assert_eq!(lifetime_s(2_600), Some(2));
+    }
+
+    #[test]
+    fn address_outlasts_all_but_the_margin_of_a_lease_that_is_not_renewed() {
+        for until in 2500..=3000 {
+            let (mut renewed, mut expires) = (0, 2000_u64);
+            for now in (0..until).step_by(100) {
+                let since_renewal = Duration::from_millis(now - renewed);
+                if let Some(seconds) = renewal_s(until - now, expires.saturating_sub(now), since_renewal) {
+                    assert!(now < expires, "the address lapsed");
+                    (renewed, expires) = (now, now + u64::from(seconds) * 1000);
+                }
+            }
+            assert!((EXPIRY_MARGIN_MS..EXPIRY_MARGIN_MS + 100).contains(&(until - expires)), "{until}");
+        }
     }
 }
