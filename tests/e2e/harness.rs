@@ -153,7 +153,7 @@ impl TestCluster {
     }
 
     /// Returns the previous pace.
-    fn set_pace(&self, pace: Pace) -> Pace {
+    pub fn set_pace(&self, pace: Pace) -> Pace {
         self.load.as_ref().map_or(pace, |load| load.set_pace(pace))
     }
 

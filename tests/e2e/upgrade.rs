@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
+use drill::load::Pace;
 use fault_matrix::fault;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -54,7 +55,7 @@ fn a_cluster_of_each_release_is_upgraded_with_a_full_stop() {
 
 fn upgrade_host_by_host(release: &Release, program: &Path) {
     run_test(async {
-        let cluster = created_by(program, "rolling").await;
+        let cluster = created_by(release, program, "rolling").await;
         install_this_build(&cluster);
         let (first, term) = (cluster.standby().await, cluster.term().await);
         reload(&cluster, &first).await;
@@ -64,10 +65,7 @@ fn upgrade_host_by_host(release: &Release, program: &Path) {
         let old: Vec<_> = cluster.stage.plan.data_nodes().filter(|n| n.name != first.name).collect();
         cluster.full_load().await;
         for to in [&first, old[0]] {
-            tanist(&cluster, &["switchover", "--to", to.name.as_str()]);
-            cluster.whole().await;
-            cluster.writes_flow().await;
-            assert_eq!(cluster.leader().await.name, to.name);
+            switch_over(&cluster, release, to).await;
         }
         tanist(&cluster, &["settings", "set", "work_mem=7MB"]);
         match try_tanist(&cluster, &["settings", "set", "proxy.pool.size=5"]) {
@@ -100,7 +98,7 @@ fn upgrade_host_by_host(release: &Release, program: &Path) {
 
 fn upgrade_after_a_full_stop(release: &Release, program: &Path) {
     run_test(async {
-        let cluster = created_by(program, "full-stop").await;
+        let cluster = created_by(release, program, "full-stop").await;
         cluster.full_load().await;
         // One member is left with a crashed server, as by a power loss.
         fault::kill_node(&cluster.stage, &cluster.standby().await);
@@ -120,7 +118,7 @@ fn upgrade_after_a_full_stop(release: &Release, program: &Path) {
 
 /// Creates a cluster under load with the `released` binary, which writes all its files. Then changes a
 /// setting and performs a switchover.
-async fn created_by(released: &Path, name: &str) -> TestCluster {
+async fn created_by(release: &Release, released: &Path, name: &str) -> TestCluster {
     let cluster = TestCluster::begin_behind_proxy_with(name, |options| {
         let mut up = Command::new(released);
         up.args(["playground", "up", "--base-port", &options.base_port.unwrap().to_string(), "--dir"])
@@ -132,9 +130,31 @@ async fn created_by(released: &Path, name: &str) -> TestCluster {
     });
     let cluster = cluster.await;
     tanist(&cluster, &["settings", "set", "work_mem=6MB"]);
-    cluster.hand_over().await;
-    cluster.whole().await;
+    let pace = cluster.set_pace(Pace::Full);
+    switch_over(&cluster, release, &cluster.standby().await).await;
+    cluster.set_pace(pace);
     cluster
+}
+
+/// Switches over while some members run `release`.
+async fn switch_over(cluster: &TestCluster, release: &Release, to: &PlannedNode) {
+    // If the target lacks the old primary's last WAL after 500 ms, agents at level 1 elect any member that has it.
+    // Later versions wait for the target. Only this outcome of that release is followed by another request.
+    let mut repetitions = if release.level == 1 { 2 } else { 0 };
+    loop {
+        let term = cluster.term().await;
+        let outcome = try_tanist(cluster, &["switchover", "--to", to.name.as_str()]);
+        cluster.whole().await;
+        cluster.writes_flow().await;
+        let primary = cluster.leader().await;
+        let was_passed_over = primary != *to && cluster.term().await > term;
+        if !was_passed_over || repetitions == 0 {
+            outcome.unwrap();
+            assert_eq!(primary.name, to.name);
+            return;
+        }
+        repetitions -= 1;
+    }
 }
 
 /// Replaces the `tanist` binary as a package manager would. Running processes keep the old one.
