@@ -297,15 +297,12 @@ impl<'a> RecordReader<'a> {
         if crc != u32_at(&record.header, CHECKED_HEADER) {
             return ReadAttempt::Ended(EndReason::Checksum);
         }
-        // This runs for every record, and a history can be long. `history::parse` has ordered its switch points.
-        let ancestors = &self.lineage.ancestors;
-        let ancestor = ancestors.get(ancestors.partition_point(|branch| branch.end <= Lsn(start)));
-        let timeline = ancestor.map_or(self.lineage.timeline, |branch| branch.timeline);
+        let ancestor = self.lineage.ancestor_at(Lsn(start));
         let mut whole = Record {
             start: Lsn(start),
             end: Lsn(after),
             previous: Lsn(u64_at(&record.header, 8)),
-            timeline,
+            timeline: self.lineage.owner_of(Lsn(start)),
             manager: record.header[17],
             info: record.header[16],
             xid: u32_at(&record.header, 4),

@@ -56,7 +56,13 @@ impl Lineage {
     /// The timeline that contains the byte at `lsn`.
     #[must_use]
     pub fn owner_of(&self, lsn: Lsn) -> Timeline {
-        self.ancestors.iter().find(|b| lsn < b.end).map_or(self.timeline, |b| b.timeline)
+        self.ancestor_at(lsn).map_or(self.timeline, |branch| branch.timeline)
+    }
+
+    /// The ancestor that contains the byte at `lsn`. This runs for every WAL record, and a history can be long.
+    #[must_use]
+    pub fn ancestor_at(&self, lsn: Lsn) -> Option<&Branch> {
+        self.ancestors.get(self.ancestors.partition_point(|branch| branch.end <= lsn))
     }
 
     /// How many of the oldest ancestors equal those in `others`.
