@@ -51,6 +51,10 @@ impl ClusterState {
         next.revision = self.revision.saturating_add(1);
         next.change(command)?;
         cutover::follow_leadership(&mut next, command, self.leadership.term);
+        // A standby that is promoted can no longer copy slots, and its restart would be a switchover.
+        if next.leadership.term != self.leadership.term {
+            operations::withdraw_restart_for_slots(&mut next);
+        }
         member_parameters::drop_removed(&mut next);
         Ok(next)
     }
@@ -102,6 +106,7 @@ impl ClusterState {
             Change::Restart { servers, leader_first, anyway } => {
                 operations::restart(self, c, servers, *leader_first, *anyway)
             }
+            Change::RestartForSlots { node, pid } => operations::restart_for_slots(self, c, node, *pid),
             Change::Restarted { member } => operations::restarted(self, c, member),
             Change::CancelRestart { why } => operations::cancel_restart(self, c, why.as_deref()),
             Change::Reload => operations::reload(self, c),

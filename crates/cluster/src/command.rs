@@ -176,6 +176,11 @@ pub enum Change {
         /// Restart a standby even if commits must wait until it is back.
         anyway: bool,
     },
+    /// Restart a standby that has lost its logical slots. This restart yields to any operation that conflicts with it.
+    RestartForSlots {
+        node: NodeId,
+        pid: u32,
+    },
     /// A member has completed its part of a rolling restart.
     Restarted {
         member: MemberId,
@@ -269,6 +274,7 @@ impl Change {
             },
             Self::Operation(..) => OPERATION_LEVEL,
             Self::Cutover(change) => change.level(),
+            Self::RestartForSlots { .. } => crate::operation::SLOT_RESTART_LEVEL,
             Self::Record(_) => INCIDENT_LEVEL,
             Self::Switchover { grace_ms: Some(_), .. } => crate::policy::SESSION_LEVEL,
             Self::Standby(

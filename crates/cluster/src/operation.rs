@@ -17,6 +17,8 @@ pub const OPERATION_LEVEL: u32 = 5;
 
 /// The compatibility level from which a restore in place can pause, and an upgrade can run SQL.
 pub const INSPECTION_LEVEL: u32 = 6;
+/// The compatibility level from which standbys are restarted to regain their logical slots.
+pub const SLOT_RESTART_LEVEL: u32 = 6;
 
 /// Each requested operation with the running operations that block it. A new conflict must involve an
 /// `OperationKind` that no released version knows, because members of different versions must refuse the same

@@ -95,6 +95,9 @@ pub struct ClusterState {
     pub restart_leader_first: bool,
     /// The rolling restart proceeds even if commits must wait for a standby.
     pub restart_anyway: bool,
+    /// No operator requested the last restart. See `Change::RestartForSlots`.
+    #[cfg_attr(not(feature = "positional"), serde(skip_serializing_if = "core::ops::Not::not"))]
+    pub restart_yields: bool,
     pub store: StoreId,
     /// A conflicting store of the same generation. An operator must choose between the two.
     pub contested: Option<StoreId>,
@@ -115,7 +118,7 @@ pub struct ClusterState {
     pub history: VecDeque<HistoryEvent>,
 }
 
-/// What the state remembers of the elections and members that it no longer lists.
+/// What the state remembers of the elections, members and restores that it no longer lists.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Trimmed {
@@ -125,6 +128,8 @@ pub struct Trimmed {
     pub incarnation: u32,
     /// The value of [`ClusterState::members_peak`]; 0 until a member is added at `TRIM_LEVEL`.
     pub members_peak: usize,
+    /// When the newest forgotten restore in place took effect, in Unix milliseconds.
+    pub restore_ms: u64,
 }
 
 impl Trimmed {

@@ -95,10 +95,16 @@ fn all_upgrades_and_the_last_32_restores_are_remembered() {
     let mut s = ClusterState { revision: 100, ..three() };
     s = staging(&s, restore(), &["n2"]);
     for id in 1..=40 {
-        s.epochs.push(Epoch { id, term: Term(0), ..record(if id == 3 { upgrade() } else { restore() }) });
+        s.epochs.push(Epoch {
+            id,
+            at_ms: id,
+            term: Term(0),
+            ..record(if id == 3 { upgrade() } else { restore() })
+        });
     }
     let ids: Vec<u64> = complete(&s).epochs.iter().map(|epoch| epoch.id).collect();
     assert_eq!((ids.len(), &ids[..2]), (33, &[3, 10][..]));
+    assert_eq!(complete(&s).trimmed.restore_ms, 9);
 }
 
 fn revert(s: &ClusterState, revert: RevertUpdate) -> Change {
@@ -229,4 +235,20 @@ fn paused_restore_needs_level_6_and_stops_the_primary_only_after_a_confirmation(
     assert!(s.apply(&Command { at_ms: 0, by: node("n1"), change: prepared.clone() }).is_err());
     let s = must(&s, "n2", update(&s, CutoverUpdate::Confirmed));
     assert_eq!(must(&s, "n1", prepared).cutover_step(), Some(CutoverStep::Stop));
+}
+
+#[test]
+fn restart_for_slots_yields_to_operators_and_elections() {
+    let automatic = |name| Change::RestartForSlots { node: node(name), pid: 13 };
+    let s = must(&raised(&three()), "n1", automatic("n3"));
+    assert_eq!(s.restarts(), [&node("n3")]);
+    assert!(ask(&s, "n1", automatic("n2")).is_err());
+    for change in [start(upgrade(), &["n2"]), start(restore(), &["n2"]), begin(&s, operator(None, &[]))] {
+        assert_eq!(must(&s, "n1", change).next_restart(), None);
+    }
+    let servers = [(node("n2"), 12)].into();
+    let s = must(&s, "n1", Change::Restart { servers, leader_first: false, anyway: false });
+    assert_eq!(s.restarts(), [&node("n2")]);
+    assert!(ask(&s, "n1", automatic("n3")).is_err());
+    assert!(ask(&s, "n1", start(restore(), &["n2"])).is_err());
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::consumer::wait_until_slot_is_current;
 use super::hosts::{Life, Role};
 use crate::backups::source::command;
-use crate::harness::{TestCluster, WAIT_TIMEOUT, try_local_sql, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, tanist, try_local_sql, wait_until};
 
 const CONTENTS: &str = "SELECT count(*), sum(hashtext(ledger::text)) FROM ledger";
 const HAS_SLOT: &str = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc'";
@@ -19,15 +19,9 @@ pub async fn settle(life: &Life) {
     wait_for_slot(life, |_| ()).await;
 }
 
-/// Before PostgreSQL 17, the operator who creates a slot or adds members also restarts the standbys that lack it.
+/// Before PostgreSQL 17, the operator who creates a slot also restarts the standbys that lack it.
 pub async fn restart_for_slot(life: &Life) {
-    wait_for_slot(life, |names| {
-        let output = command(&life.cluster, &[&["restart", "--yes"], names].concat()).output().unwrap();
-        // A standby that was just cloned requests its own restart.
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() || error.contains("already in progress"), "{error}");
-    })
-    .await;
+    wait_for_slot(life, |names| drop(tanist(&life.cluster, &[&["restart", "--yes"], names].concat()))).await;
 }
 
 async fn wait_for_slot(life: &Life, on_lacking: impl Fn(&[&str])) {

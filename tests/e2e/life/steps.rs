@@ -5,7 +5,7 @@ use std::process::Stdio;
 use fault_matrix::fault;
 use playground::layout::PlannedNode;
 
-use super::checks::restart_for_slot;
+use super::checks::{restart_for_slot, settle};
 use super::consumer::CREATE_SLOT;
 use super::hosts::{Life, Role};
 use crate::backups::commands::stdout;
@@ -127,8 +127,7 @@ async fn replace_all_hosts(life: &mut Life) {
     let old = life.cluster.stage.plan.nodes.clone();
     let roles = [Role::Candidate, Role::Candidate, Role::Candidate, Role::Delayed, Role::Witness];
     let new = roles.map(|role| life.add_host(role));
-    // More members need a higher `max_replication_slots`, and a restart that applies a setting is never automatic.
-    restart_for_slot(life).await;
+    settle(life).await;
     tanist(&life.cluster, &["switchover", "--to", new[0].name.as_str(), "--yes"]);
     for node in &old {
         life.remove_host(node).await;

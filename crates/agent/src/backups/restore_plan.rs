@@ -55,7 +55,7 @@ pub(super) async fn propose(
     let (state, timeline) = (service.store.state(), body.timeline.map(Timeline));
     let target = body.to.as_deref().map_or(Ok(Target::Latest), parse_target)?;
     let abandoned = match body.to {
-        Some(_) => abandoned_by(&state.epochs, &target, timeline, clock::unix_ms())?,
+        Some(_) => abandoned_by(&state, &target, timeline, clock::unix_ms())?,
         None => Some(last_restore(&state.epochs)?),
     };
     let marker = service.archive_now().await?;

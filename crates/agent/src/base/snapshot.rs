@@ -19,8 +19,7 @@ use failover::forecast::ClusterSnapshot;
 use failover::rds::Ages;
 use itertools::Itertools;
 use os::sync::Mutex;
-use peers::subscribers::SUBSCRIBERS_MAX;
-use peers::subscribers::Subscriber;
+use peers::subscribers::{SUBSCRIBERS_MAX, Subscriber};
 use peers::{Principal, Subscribers};
 use tokio::sync::{Notify, watch};
 

@@ -228,6 +228,7 @@ fn changes() -> Vec<Change> {
         Change::SetTags { node: node("n2"), tags: tags() },
         Change::Maintain { node: node("n2"), on: true },
         Change::Restart { servers: BTreeMap::from([(node("n2"), 4711)]), leader_first: true, anyway: true },
+        Change::RestartForSlots { node: node("n2"), pid: 4711 },
         Change::Restarted { member: id("n2") },
         Change::CancelRestart { why: Some("words".into()) },
         Change::RunScheduledTask { id: 1, change: Box::new(Change::Pause) },
@@ -358,7 +359,8 @@ fn state() -> ClusterState {
         revision: 1234,
         leadership,
         rules: vec![ActiveRule { term: Term(7), leader: id("n1"), rule_number: 9, rule: rule(), mode }],
-        trimmed: cluster::state::Trimmed { elections: 3, incarnation: 2, members_peak: 4 },
+        trimmed: cluster::state::Trimmed { elections: 3, incarnation: 2, members_peak: 4, restore_ms: 5 },
+        restart_yields: true,
         elections: vec![Election {
             term: Term(7),
             leader: id("n1"),

@@ -12,6 +12,7 @@ use alloc::string::{String, ToString};
 use super::election::{check_opening_rule, check_term, record_election};
 use super::eligibility::check_eligible;
 use super::operation_record::check_conflicts;
+use super::operations::withdraw_restart_for_slots;
 use crate::command::{Change, Command};
 use crate::epoch::{Cutover, CutoverChange, CutoverPlan, CutoverUpdate, Epoch, Purpose, ShutdownPoint};
 use crate::history::reason::Reason;
@@ -152,6 +153,7 @@ fn start(s: &mut ClusterState, c: &Command, term: Term, plan: &CutoverPlan) -> R
         return Err(CommandRefusal::Follows(follows.source.cluster.clone()));
     }
     let (kind, id) = (plan.purpose.kind(), s.revision);
+    withdraw_restart_for_slots(s);
     check_conflicts(s, kind)?;
     check_open(s, term)?;
     if s.leadership.leader.as_ref() != Some(&plan.source) || plan.partners.contains(&plan.source) {

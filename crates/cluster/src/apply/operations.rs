@@ -135,6 +135,7 @@ pub(super) fn restart(
     leader_first: bool,
     anyway: bool,
 ) -> Result<()> {
+    withdraw_restart_for_slots(s);
     check_conflicts(s, OperationKind::Restart)?;
     if servers.is_empty() {
         return Err(CommandRefusal::NothingToDo("no member was specified".into()));
@@ -149,6 +150,25 @@ pub(super) fn restart(
     (s.restart_leader_first, s.restart_anyway) = (leader_first, anyway);
     s.note(c, Reason::RestartAsked { nodes: servers.keys().cloned().collect(), leader_first });
     Ok(())
+}
+
+pub(super) fn restart_for_slots(s: &mut ClusterState, c: &Command, node: &NodeId, pid: u32) -> Result<()> {
+    if s.next_restart().is_some() {
+        return Err(CommandRefusal::OperationRunning(OperationKind::Restart));
+    }
+    if s.is_led_by(node) {
+        return Err(CommandRefusal::LeaderStays(node.clone()));
+    }
+    restart(s, c, &[(node.clone(), pid)].into(), false, false)?;
+    s.restart_yields = true;
+    Ok(())
+}
+
+/// Cancels a restart that no operator requested. The standby requests another if it still lacks its slots.
+pub(super) fn withdraw_restart_for_slots(s: &mut ClusterState) {
+    if core::mem::take(&mut s.restart_yields) {
+        s.members.values_mut().for_each(|member| member.restart = None);
+    }
 }
 
 pub(super) fn restarted(s: &mut ClusterState, c: &Command, member: &MemberId) -> Result<()> {

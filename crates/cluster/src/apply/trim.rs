@@ -35,10 +35,11 @@ pub(super) fn elections(s: &mut ClusterState) {
 /// Upgrades stay, because they identify the data directories and backups of earlier versions.
 pub(super) fn restores(s: &mut ClusterState) {
     let is_restore = |epoch: &&Epoch| !epoch.plan.purpose.is_upgrade();
-    let newest_excess = s.epochs.iter().rev().filter(is_restore).nth(RESTORES_MAX).map(|epoch| epoch.id);
-    if let Some(id) = newest_excess
+    let newest_excess = s.epochs.iter().rev().filter(is_restore).nth(RESTORES_MAX);
+    if let Some(&Epoch { id, at_ms, .. }) = newest_excess
         && s.level >= TRIM_LEVEL
     {
+        s.trimmed.restore_ms = at_ms;
         s.epochs.retain(|epoch| epoch.id > id || epoch.plan.purpose.is_upgrade());
     }
 }

@@ -31,6 +31,11 @@ pub enum InPlaceError {
          --in-place with --to"
     )]
     NothingToUndo,
+    #[display(
+        "TAN1156: the restore target precedes a restore in place at {_0}, of which no record remains. Restore it \
+         into a new cluster with 'tanist restore --repository'"
+    )]
+    BeforeForgottenRestore(String),
 }
 
 impl core::error::Error for InPlaceError {}
@@ -50,14 +55,14 @@ pub fn last_restore(epochs: &[Epoch]) -> Result<&Epoch, InPlaceError> {
 /// The restore that abandoned the history in which `target` is to be found; `None` if no restore did. A time
 /// belongs to the history that was current then. Other targets are ambiguous, and need the `timeline`.
 pub fn abandoned_by<'a>(
-    epochs: &'a [Epoch],
+    state: &'a ClusterState,
     target: &Target,
     timeline: Option<Timeline>,
     now_ms: u64,
 ) -> Result<Option<&'a Epoch>, InPlaceError> {
     let precedes = |epoch: &Epoch| matches!(target, Target::Time(time) if time.as_ms() < epoch.at_ms);
     let mut found = None;
-    for epoch in epochs.iter().rev() {
+    for epoch in state.epochs.iter().rev() {
         let last = epoch.previous.lineage.timeline;
         match &epoch.plan.purpose {
             Purpose::Restore(_) if timeline.map_or(precedes(epoch), |id| id == last) => found = Some(epoch),
@@ -75,6 +80,9 @@ pub fn abandoned_by<'a>(
     match target {
         Target::Latest if found.is_none() => Err(InPlaceError::NotInThePast),
         Target::Time(time) if time.as_ms() > now_ms => Err(InPlaceError::NotInThePast),
+        Target::Time(time) if time.as_ms() < state.trimmed.restore_ms => Err(
+            InPlaceError::BeforeForgottenRestore(Timestamp::from_ms(state.trimmed.restore_ms).to_string()),
+        ),
         _ => Ok(found),
     }
 }
@@ -128,12 +136,15 @@ mod tests {
     #[test]
     fn target_time_selects_the_history_that_was_current_then() {
         let epochs = [epoch(2, Purpose::Upgrade(UpgradePlan::default())), restore(4), restore(8)];
+        let mut state = ClusterState { epochs: epochs.to_vec(), ..ClusterState::default() };
+        state.trimmed.restore_ms = 2500;
         let find = |target, timeline: Option<u32>| {
-            abandoned_by(&epochs, &target, timeline.map(Timeline), 9500).map(|found| found.map(|e| e.id))
+            abandoned_by(&state, &target, timeline.map(Timeline), 9500).map(|found| found.map(|e| e.id))
         };
         let at = |ms| find(Target::Time(Timestamp::from_ms(ms)), None);
         assert_eq!([at(3000), at(5000), at(9000)], [Ok(Some(4)), Ok(Some(8)), Ok(None)]);
         assert!(matches!(at(1000), Err(InPlaceError::BeforeUpgrade(..))));
+        assert!(matches!(at(2400), Err(InPlaceError::BeforeForgottenRestore(_))));
         assert_eq!(at(9900), Err(InPlaceError::NotInThePast));
         assert_eq!(find(Target::Latest, None), Err(InPlaceError::NotInThePast));
         assert_eq!(find(Target::Latest, Some(4)), Ok(Some(4)));

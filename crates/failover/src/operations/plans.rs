@@ -2,15 +2,17 @@
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
-use alloc::string::ToString;
+use alloc::string::{String, ToString};
 
 use cluster::command::Change;
+use cluster::operation::SLOT_RESTART_LEVEL;
 use cluster::plan::{ScheduledTask, Task};
 use cluster::report::{Report, UNCOPIED_SLOT};
 use cluster::{CommandRefusal, NodeId};
 
 use crate::election::switchover;
 use crate::operations::forecast::{self, ForecastError, RestartRequest};
+use crate::operations::restart::missing;
 use crate::state::{ClusterSnapshot, View};
 
 /// How long scheduled maintenance waits for a switchover, or for other standbys to return.
@@ -26,18 +28,30 @@ pub fn due(view: &View<'_>) -> Option<Change> {
 /// them on all members. A restart that would also apply settings or binaries is left to the operator.
 #[must_use]
 pub fn restore_slots(view: &View<'_>) -> Option<Change> {
-    if view.state.leadership.paused || view.state.leadership.target.is_some() {
+    let state = view.state;
+    let is_busy = state.next_restart().is_some()
+        || state.cutover_operation().is_some()
+        || switchover::due(view).is_some();
+    if is_busy || state.leadership.paused || state.level < SLOT_RESTART_LEVEL {
         return None;
     }
+    // Tanist raises `max_replication_slots` when members are added, and members need not agree on it.
+    let is_harmless =
+        |reason: &String| reason.starts_with(UNCOPIED_SLOT) || reason == "max_replication_slots";
     view.data_voters().find_map(|(id, member)| {
-        let server = view.fresh(&id, view.timing().suspicion_ms)?.server.as_ref()?;
-        let changes_more = server.installed != server.version
-            || server.pending_restart.iter().any(|reason| !reason.starts_with(UNCOPIED_SLOT));
-        let streams = server.streaming == Some(view.term());
-        if !server.restart_restores_slots || changes_more || !streams || !member.leads() {
+        let report = view.fresh(&id, view.timing().suspicion_ms)?;
+        let server = report.server.as_ref()?;
+        if !server.restart_restores_slots || server.streaming != Some(view.term()) || !member.leads() {
             return None;
         }
-        restart(view, &RestartRequest { nodes: [id.node].into(), ..RestartRequest::default() }).ok()
+        let changes_more =
+            server.installed != server.version || !server.pending_restart.iter().all(is_harmless);
+        let blocks_commits = missing(state, view.me.leading.as_ref(), view.timing().shrink_ms, &id).is_some();
+        if changes_more || blocks_commits || server.is_paused_by_operator() || report.lacks_preload_library()
+        {
+            return None;
+        }
+        Some(Change::RestartForSlots { node: id.node, pid: server.postmaster_pid })
     })
 }
 

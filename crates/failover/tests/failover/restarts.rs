@@ -80,11 +80,14 @@ fn rebuilt_standby_is_restarted_for_its_slots_only_if_that_changes_nothing_else(
         let mut fixture = restart_fixture(&[]);
         server(&mut fixture, "n2").pending_restart = vec!["logical slot cdc".into()];
         server(&mut fixture, "n2").restart_restores_slots = true;
+        fixture.state.level = cluster::state::LEVEL;
         change(&mut fixture);
         failover::plans::restore_slots(&fixture.view())
     };
-    let servers = [(node("n2"), OLD_PID)].into();
-    assert_eq!(decide(|_| ()), Some(Change::Restart { servers, leader_first: false, anyway: false }));
+    let restart = Some(Change::RestartForSlots { node: node("n2"), pid: OLD_PID });
+    assert_eq!(decide(|_| ()), restart);
+    assert_eq!(decide(|f| server(f, "n2").pending_restart.push("max_replication_slots".into())), restart);
+    assert_eq!(decide(|f| f.state.level = 5), None);
     assert_eq!(decide(|f| server(f, "n2").restart_restores_slots = false), None);
     assert_eq!(decide(|f| server(f, "n2").pending_restart.push("shared_buffers".into())), None);
     assert_eq!(decide(|f| server(f, "n2").installed += 1), None);
