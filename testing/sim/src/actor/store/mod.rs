@@ -235,7 +235,7 @@ pub fn kind_of(change: &Change) -> &'static str {
         Change::SetSettings { .. } => "settings",
         Change::SetTags { .. } => "tags",
         Change::Maintain { .. } => "maintain",
-        Change::Restart { .. } => "restart",
+        Change::Restart { .. } | Change::RestartForSlots { .. } => "restart",
         Change::Restarted { .. } => "restarted",
         Change::CancelRestart { .. } => "cancel-restart",
         Change::Reload => "reload",
