@@ -9,12 +9,32 @@ mod steps;
 
 use self::hosts::Life;
 use self::steps::{ROUTINE, Step};
-use crate::harness::run_test;
+use crate::harness::{TestCluster, local_sql, run_test};
 use crate::random::Random;
 
 #[test]
 fn a_short_life_outlasts_its_hosts_and_certificates() {
     run_test(live("life", Random::new(1), vec![Step::ReplaceAllHosts, Step::Years(12), Step::LoseHost]));
+}
+
+/// The highest bit of the system identifier is then set. A major upgrade also creates a new identifier.
+#[test]
+fn a_database_created_after_2038_is_served() {
+    run_test(async {
+        let mut calendar = clock::Calendar::new("2038");
+        calendar.advance_days(13 * 366);
+        let cluster = TestCluster::begin_with("2038", |options| {
+            options.nodes = Some(1);
+            options.binary = Some(calendar.program.clone());
+        })
+        .await;
+        let is_negative = "SELECT system_identifier < 0 FROM pg_control_system()";
+        assert_eq!(local_sql(&cluster, &cluster.leader().await, is_negative), "t");
+        let node: serde_json::Value = cluster.stage.client().get("/patroni").await.unwrap();
+        let reported: u64 = node["database_system_identifier"].as_str().unwrap().parse().unwrap();
+        assert!(reported.cast_signed() < 0);
+        cluster.end().await;
+    });
 }
 
 /// `TANIST_E2E_STEPS` sets the length. A life shorter than 30 steps takes its 12 years at once.

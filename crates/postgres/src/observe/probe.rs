@@ -337,7 +337,7 @@ impl Prober {
         let caught_up = replay >= end;
         let server = ServerReport {
             state: ServerState::Standby,
-            sysid: read(row, "sysid").unwrap_or(0),
+            sysid: system_identifier(row),
             version: read(row, "version").unwrap_or(0),
             lineage,
             end,
@@ -359,7 +359,7 @@ impl Prober {
         self.parts.scanner.note_flushed(end);
         let server = ServerReport {
             state: ServerState::Primary,
-            sysid: read(row, "sysid").unwrap_or(0),
+            sysid: system_identifier(row),
             version: read(row, "version").unwrap_or(0),
             lineage: self.pg.newest_lineage(tli)?,
             end,
@@ -517,6 +517,11 @@ fn progress(row: &SimpleQueryRow) -> Option<StandbyProgress> {
         replay_rate: 0,
         member,
     })
+}
+
+/// SQL returns the identifier as a `bigint`, which is negative if `initdb` ran after January 2038.
+fn system_identifier(row: &SimpleQueryRow) -> u64 {
+    read(row, "sysid").map_or(0, i64::cast_unsigned)
 }
 
 #[cfg(test)]
