@@ -19,7 +19,7 @@ use super::initial_keys::InitialKeys;
 use crate::base::clock;
 use crate::base::periodic::ROUND;
 use crate::base::snapshot::{SharedSnapshot, Snapshot};
-use crate::security::expiries;
+use crate::security::{expiries, server_tls};
 
 const INTERVAL: Duration = Duration::from_secs(6);
 /// Limits the findings per error code, because every heartbeat includes them. `tanist doctor` lists them all.
@@ -57,8 +57,18 @@ pub async fn run(config: HostConfig, local: Arc<LocalServer>, shared: Arc<Shared
         let mut checkup = examine(config.name.as_str(), &own, &shared.snapshot());
         checkup.libraries.extend(extensions.libraries().into_iter().take(LIBRARIES_MAX));
         checkup.problems.extend(initial_keys.check(&config, &shared.state()).await);
+        checkup.problems.extend(block_in_place(|| unusable_file(&config)));
         *shared.checkup.lock() = Some(Box::new(checkup));
     }
+}
+
+/// A revocation or a new certificate has no effect while its file is refused.
+fn unusable_file(config: &HostConfig) -> Option<ReportedProblem> {
+    Some(ReportedProblem {
+        code: "TAN0679".into(),
+        what: format!("{} cannot use a certificate file ({})", config.name, server_tls::problem(config)?),
+        advice: "Correct the file; the agent reloads it within seconds".into(),
+    })
 }
 
 async fn check_extensions(check: &mut ExtensionCheck, local: &LocalServer, reported: Libraries) {

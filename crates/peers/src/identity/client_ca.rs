@@ -2,28 +2,41 @@
 //!
 //! The agent and the proxy both validate the files here, so that PostgreSQL and the proxy accept the same ones.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::RootCertStore;
+use itertools::Itertools as _;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::ClientCertVerifier;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{CertificateError, RootCertStore};
+use x509_parser::extensions::ParsedExtension;
+use x509_parser::revocation_list::CertificateRevocationList;
 use x509_parser::time::ASN1Time;
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
 use crate::trust_store::sections;
 
+/// The limit on the combinations of the generations of all CAs.
+const VERIFIERS_MAX: usize = 64;
+
+/// The lists of the CAs with one name, by the identifier of the key that signed them.
+type Generations = BTreeMap<Option<Vec<u8>>, CertificateRevocationListDer<'static>>;
+
 #[derive(Debug)]
 pub struct ClientAuthorities {
     /// The certificates and the lists, without anything else that the files contain.
     pub pem: String,
-    /// Trusts only the self-signed roots, as PostgreSQL does, so that an intermediate CA can be revoked.
-    pub verifier: Arc<dyn ClientCertVerifier>,
+    /// They trust only the self-signed roots, as PostgreSQL does, so that an intermediate CA can be revoked.
+    ///
+    /// rustls selects a list by its issuer's name, which a CA keeps when it gets a new key. Each verifier therefore has
+    /// one list for each name. A list of another generation has the wrong signature, and admits nobody.
+    verifiers: Vec<Arc<dyn ClientCertVerifier>>,
     /// The other certificates, which clients need not send.
-    pub intermediates: Vec<CertificateDer<'static>>,
+    intermediates: Vec<CertificateDer<'static>>,
     /// Describes a list that has expired. All certificates of its CA are refused.
     pub expired: Option<String>,
 }
@@ -32,27 +45,35 @@ impl ClientAuthorities {
     /// # Errors
     /// A file is unreadable or malformed, there is no root, or a CA does not have exactly one list.
     pub fn read(ca: &Path, crl: Option<&Path>) -> Result<Self, String> {
-        let (mut pem, mut issuers, mut lists, mut expired) = (String::new(), Vec::new(), Vec::new(), None);
+        let (mut pem, mut issuers, mut expired) =
+            (String::new(), BTreeMap::<String, Generations>::new(), None);
         let certificates: Vec<CertificateDer<'static>> = read_blocks(ca, "CERTIFICATE", &mut pem)?;
         if let Some(crl) = crl {
-            lists = read_blocks::<CertificateRevocationListDer<'static>>(crl, "X509 CRL", &mut pem)?;
+            let lists = read_blocks::<CertificateRevocationListDer<'static>>(crl, "X509 CRL", &mut pem)?;
             for der in &lists {
                 let (_, list) = parse_x509_crl(der).map_err(|why| in_file(crl, why))?;
                 let issuer = list.issuer().to_string();
-                if issuers.contains(&issuer) {
-                    return Err(in_file(crl, format!("there is more than one list from \"{issuer}\"")));
+                let generations = issuers.entry(issuer.clone()).or_default();
+                let is_repeated = generations.insert(signing_key(&list), der.clone()).is_some();
+                let is_ambiguous = generations.len() > 1 && generations.contains_key(&None);
+                if is_repeated || is_ambiguous {
+                    return Err(in_file(
+                        crl,
+                        format!(
+                            "there is more than one list from \"{issuer}\", and no authorityKeyIdentifier tells them apart"
+                        ),
+                    ));
                 }
                 if let Some(end) = list.next_update().filter(|end| *end < ASN1Time::now()) {
                     expired =
                         Some(in_file(crl, format!("the revocation list of \"{issuer}\" expired on {end}")));
                 }
-                issuers.push(issuer);
             }
         }
         let (mut roots, mut intermediates) = (RootCertStore::empty(), Vec::new());
         for der in &certificates {
             let (_, parsed) = parse_x509_certificate(der).map_err(|why| in_file(ca, why))?;
-            if let Some(crl) = crl.filter(|_| !issuers.contains(&parsed.subject().to_string())) {
+            if let Some(crl) = crl.filter(|_| !issuers.contains_key(&parsed.subject().to_string())) {
                 return Err(in_file(
                     crl,
                     format!("there is no revocation list from \"{}\"", parsed.subject()),
@@ -69,11 +90,48 @@ impl ClientAuthorities {
         }
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = WebPkiClientVerifier::builder_with_provider(roots.into(), provider);
-        let verifier = builder.with_crls(lists).enforce_revocation_expiration().build().map_err(|why| {
-            in_file(crl.unwrap_or(ca), format!("{why}; only complete lists of version 2 are supported"))
-        })?;
-        Ok(Self { pem, verifier, intermediates, expired })
+        let (mut verifiers, file) = (Vec::new(), crl.unwrap_or(ca));
+        for lists in
+            issuers.values().map(|generations| generations.values().cloned()).multi_cartesian_product()
+        {
+            if verifiers.len() == VERIFIERS_MAX {
+                return Err(in_file(
+                    file,
+                    "too many CAs have several generations; remove those that have expired",
+                ));
+            }
+            let built = builder.clone().with_crls(lists).enforce_revocation_expiration().build();
+            verifiers.push(built.map_err(|why| {
+                in_file(file, format!("{why}; only complete lists of version 2 are supported"))
+            })?);
+        }
+        Ok(Self { pem, verifiers, intermediates, expired })
     }
+
+    /// Verifies a client's certificate. `sent` are the other certificates of the client.
+    pub fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        sent: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        let chain = [sent, &self.intermediates].concat();
+        let mut outcome = Err(CertificateError::UnknownIssuer.into());
+        for verifier in &self.verifiers {
+            outcome = verifier.verify_client_cert(leaf, &chain, now);
+            if matches!(outcome, Ok(_) | Err(rustls::Error::InvalidCertificate(CertificateError::Revoked))) {
+                break;
+            }
+        }
+        outcome
+    }
+}
+
+fn signing_key(list: &CertificateRevocationList<'_>) -> Option<Vec<u8>> {
+    list.extensions().iter().find_map(|extension| match extension.parsed_extension() {
+        ParsedExtension::AuthorityKeyIdentifier(id) => Some(id.key_identifier.as_ref()?.0.to_vec()),
+        _ => None,
+    })
 }
 
 /// Decodes the PEM blocks with this `label`, of which there must be at least one, and appends them to `pem`.

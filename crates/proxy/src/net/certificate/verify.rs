@@ -133,8 +133,7 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         if let Some(authorities) = &self.revocable {
-            let chain = [intermediates, &authorities.intermediates].concat();
-            return authorities.verifier.verify_client_cert(leaf, &chain, now);
+            return authorities.verify(leaf, intermediates, now);
         }
         let Some(leaf) = version1::parse_if_version1(leaf) else {
             return self.version3.verify_client_cert(leaf, intermediates, now);
