@@ -12,6 +12,7 @@
 //! | State of a server connection | [`backend`] ([`Backend`]), `expect` (its outstanding replies) |
 //! | What follows a client between servers | [`prepared`] ([`StatementCache`]), [`settings`], [`read_after`] |
 //! | What a database's functions leave in a session | [`FunctionCache`] |
+//! | How a pool logs in, and which clients may use its connections | [`login`] |
 //! | Building blocks | [`sql`] (statement classification), [`Pin`] (why a client keeps its server), [`SendPlan`] |
 //! | Cluster topology | [`routes`] (pushed by agents), [`merge`] (one view of them), [`lease`] (strict reads), [`cut_off`] |
 #![no_std]
@@ -23,6 +24,7 @@ pub mod cut_off;
 mod expect;
 mod functions;
 pub mod lease;
+pub mod login;
 pub mod merge;
 pub mod movable;
 mod pin;

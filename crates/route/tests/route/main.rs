@@ -4,6 +4,7 @@ mod bytes;
 mod differential;
 mod early_checks;
 mod in_doubt;
+mod logins;
 mod loss;
 mod messages;
 mod pitfalls;
