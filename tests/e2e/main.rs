@@ -37,6 +37,7 @@ mod majors;
 mod members;
 mod metrics;
 mod network;
+mod offboarding;
 mod operations;
 mod overrides;
 mod proxy;

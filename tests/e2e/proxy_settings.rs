@@ -23,7 +23,11 @@ fn a_members_proxy_follows_the_settings_of_the_cluster() {
         let (_, url) = add_local_proxy(&cluster, &node).await;
         let set = |pairs: &[&str]| try_tanist(&cluster, &[&["settings", "set"], pairs].concat());
         let show = || tanist(&cluster, &["settings", "show"]);
-        assert!(show().ends_with("[proxy]\npool.resolve_autocommit = true\n"), "{}", show());
+        assert!(
+            show().ends_with("[proxy]\nlog_connections = true\npool.resolve_autocommit = true\n"),
+            "{}",
+            show()
+        );
         refusals_change_nothing(&cluster);
         check_direct_api_requests(&cluster).await;
 

@@ -194,7 +194,7 @@ fn switchover_with_a_longer_grace_period_lets_a_transaction_finish_and_can_be_ca
     });
 }
 
-async fn log_in(url: &str, password: &str) -> Result<Client, tokio_postgres::Error> {
+pub async fn log_in(url: &str, password: &str) -> Result<Client, tokio_postgres::Error> {
     let (client, connection) =
         url.parse::<Config>()?.user("Café app").password(password).connect(NoTls).await?;
     tokio::spawn(connection);
@@ -229,16 +229,16 @@ fn only_a_trusted_proxy_keeps_its_clients_through_a_password_change_and_a_switch
         let admin = client(&standalone).await;
         admin.batch_execute("CREATE ROLE \"Café app\" LOGIN PASSWORD 'a'").await.unwrap();
         let is_relayed = "inet_client_addr() = '127.84.65.78' AND session_user = 'Café app'";
+        let first = cluster.leader().await;
         for (old, new, is_granted) in [("a", "b", false), ("b", "c", true)] {
             let (trusted, other) =
                 (log_in(&member, old).await.unwrap(), log_in(&standalone, old).await.unwrap());
             admin.batch_execute(&format!("ALTER ROLE \"Café app\" PASSWORD '{new}'")).await.unwrap();
             assert_eq!(log_in(&member, old).await.err().unwrap().code(), Some(&SqlState::INVALID_PASSWORD));
             cluster.hand_over().await;
-            // Pooled server connections may have logged in before the password change.
-            let terminate =
-                "count(pg_terminate_backend(pid)) = 0 FROM pg_stat_activity WHERE usename = 'Café app'";
-            wait_until_async(async || is_true(&admin, terminate).await, "an empty pool").await;
+            // Warm connections may have logged in before the password change. The former primary has none.
+            cluster.whole().await;
+            tanist(&cluster, &["switchover", "--to", first.name.as_str(), "--yes"]);
             assert!(is_true(&trusted, is_relayed).await);
             assert!(trusted.batch_execute("SET SESSION AUTHORIZATION postgres").await.is_err());
             if is_granted {

@@ -129,15 +129,15 @@ impl Plan {
         let (cert, key) = self.proxy_files();
         let agents: Vec<String> =
             self.nodes.iter().map(|n| format!("\"{}:{}\"", n.address, n.peers)).collect();
+        let (keys, sections) = api::settings::proxy::recommended_config();
         let text = format!(
-            "# The proxy of this playground.\nlisten = [\"127.0.0.1:{}\"]\nlisten_read = [\"127.0.0.1:{}\"]\n\n\
-             [cluster]\nagents = [{}]\nca = {:?}\ncert = {cert:?}\nkey = {key:?}\nserver_tls = {}\n\n{}",
+            "# The proxy of this playground.\nlisten = [\"127.0.0.1:{}\"]\nlisten_read = [\"127.0.0.1:{}\"]\n{keys}\n\
+             [cluster]\nagents = [{}]\nca = {:?}\ncert = {cert:?}\nkey = {key:?}\nserver_tls = {}\n\n{sections}",
             proxy.write,
             proxy.read,
             agents.join(", "),
             self.dir.join("ca.crt"),
             self.network.is_some(),
-            api::settings::proxy::recommended_sections(),
         );
         write(&self.dir.join("proxy.toml"), &text, 0o644)
     }

@@ -121,14 +121,14 @@ async fn enter(
         // Local clients skip the cluster's `pg_hba.conf`, so that they can reach the console even when no
         // agent is available.
         if !cluster_hba::is_local(origin) {
-            auth::check_cluster_hba(&reactor.auth, origin, CONSOLE_NAMES[1], &user)
+            auth::check_cluster_hba(&reactor.frontend.auth, origin, CONSOLE_NAMES[1], &user)
                 .await?
                 .without_server()?;
         }
-        auth::authenticate(&reactor.auth, socket, request).await?;
+        auth::authenticate(&reactor.frontend.auth, socket, request).await?;
         role_of(reactor, &user)?
     };
-    tracing::info!(user, may = ?role, "console connection authorized");
+    tracing::info!(from = %origin.host_label(), user, may = ?role, "console connection authorized");
     let told = STARTUP_PARAMETERS.map(|(name, value)| (name.to_string(), value.to_string()));
     let (guard, secret, interrupt) = list(reactor, &user, origin, login::application_name(startup))?;
     login.end_login();

@@ -8,6 +8,7 @@ mod auth_query;
 pub(crate) mod cluster_hba;
 pub(crate) mod delegated;
 mod password;
+pub(crate) mod recheck;
 pub(crate) mod secrets;
 pub(crate) mod verifiers;
 
@@ -60,6 +61,14 @@ impl Authenticator {
     pub fn uses_cluster_verifier(&self, user: &str) -> bool {
         let secrets = self.secrets.borrow();
         matches!(secrets.source, SecretSource::Cluster(_)) && !secrets.common.list.contains_key(user)
+    }
+
+    /// The method that the proxy's own rules select for a client.
+    pub fn method_for(&self, request: AuthRequest<'_>) -> AuthMethod {
+        let common = &self.secrets.borrow().common;
+        let Some(hba) = &common.hba else { return common.method };
+        hba.find(request.origin, request.database, request.user)
+            .map_or(AuthMethod::Reject, |(_, method)| method)
     }
 
     /// The user for server logins and, if the database forces a user, that user's credential.

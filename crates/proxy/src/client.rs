@@ -3,6 +3,7 @@
 //! A client is a single poll function, so an idle one costs a few hundred bytes and a waker. The `route`
 //! crate makes the protocol decisions; this module does the I/O.
 
+mod admission;
 mod assign;
 mod cancel;
 pub(crate) mod context;
@@ -14,6 +15,7 @@ mod orders;
 pub(crate) mod peering;
 mod pending_logins;
 mod read_after;
+mod recheck;
 pub(crate) mod replication;
 mod resolve_commit;
 mod server_loss;
@@ -36,6 +38,7 @@ use route::{PoolingMode, SendPlans, Session};
 use wire::back::{Diagnostic, Severity};
 use wire::frame::HEADER_BYTES;
 
+use self::admission::Admission;
 use self::context::ClientContext;
 use self::info::ClientInfo;
 use crate::base::control::{ClientControl, ClientSignal};
@@ -61,7 +64,7 @@ pub struct Client {
     commit_lookup: Option<Rc<RefCell<Option<CommitOutcome>>>>,
     control: Rc<ClientControl>,
     info: Rc<ClientInfo>,
-    logged_in: Instant,
+    admission: Rc<Admission>,
     /// The buffered input must be processed again, because the state has changed.
     unread: bool,
     /// The server was just assigned and has received nothing from this client yet.
@@ -108,12 +111,13 @@ struct SessionEnd;
 
 impl Client {
     #[must_use]
-    pub fn new(
+    fn new(
         ctx: Rc<ClientContext>,
         pool: Rc<Pool>,
         socket: BufferedSocket,
         session: Session,
         (control, info): (Rc<ClientControl>, Rc<ClientInfo>),
+        admission: Rc<Admission>,
     ) -> Self {
         Self {
             ctx,
@@ -125,7 +129,7 @@ impl Client {
             commit_lookup: None,
             control,
             info,
-            logged_in: Instant::now(),
+            admission,
             unread: true,
             fresh: false,
             leaving: false,
@@ -148,6 +152,7 @@ impl Client {
     /// is left to finish, as in PostgreSQL.
     fn leave(&mut self, cx: &mut Context<'_>) {
         let Some(mut server) = self.server.take().filter(|_| self.termination.is_none()) else { return };
+        server.slot.pool.replace_if_last(&self.ctx.pooler, &server);
         if !self.sent_fatal {
             let mut out = SendPlans::default();
             self.session.client_left(&mut out);
@@ -242,7 +247,7 @@ impl Client {
     }
 
     fn attach(&mut self, cx: &mut Context<'_>, mut server: Box<PooledServer>) -> Result<(), SessionEnd> {
-        if server.role_since.is_some_and(|since| self.logged_in < since) {
+        if server.role.as_ref().is_some_and(|role| !self.admission.login.borrow_mut().may_use(role)) {
             return self.report_connect_error(cx, &role::replaced(&self.pool.key.user));
         }
         let ctx = self.ctx.clone();
@@ -280,9 +285,14 @@ impl Client {
         let Some(server) = self.server.as_mut() else { return Ok(false) };
         let alone = self.ctx.turns.get() == self.turn + 1;
         self.turn = self.ctx.turns.get();
-        match server.socket.poll_gather(cx, alone) {
+        let gathered = server.socket.poll_gather(cx, alone);
+        if let Poll::Ready(Err(why)) = &gathered {
+            server.note_failure(why.kind());
+            server.note_loss();
+        }
+        match gathered {
             Poll::Pending => Ok(false),
-            Poll::Ready(Ok(0) | Err(_)) if server.is_relayed => {
+            Poll::Ready(Ok(0) | Err(_)) if server.is_relayed() => {
                 self.lose(cx, ConnectionLoss::Silent, None).map(|()| true)
             }
             Poll::Ready(Ok(0)) => self.lose(cx, ConnectionLoss::Ended, None).map(|()| true),

@@ -61,15 +61,15 @@ impl Acceptor {
     /// Performs the handshake on a new connection, and passes it to the console, a replication relay or a
     /// client login.
     pub async fn serve(mut self, stream: Stream) {
-        self.tls = self.reactor.client_tls.borrow().clone();
+        self.tls = self.reactor.frontend.tls.borrow().clone();
         if let Stream::Tcp(stream) = &stream {
             let _ = stream::tune(stream);
             let idle = socket2::TcpKeepalive::new().with_time(Duration::from_secs(60));
             let _ = socket2::SockRef::from(stream).set_tcp_keepalive(&idle);
         }
-        let Reactor { frontend, auth, config, .. } = &*self.reactor;
+        let Reactor { frontend, config, .. } = &*self.reactor;
         let (id, evicted) = frontend.global.logins.begin(config.clients_max);
-        let login = Login { ctx: frontend, auth, target: self.options.target, id };
+        let login = Login { ctx: frontend, target: self.options.target, id };
         let serve = async {
             let from = Origin::of(&stream, None, None).host_label();
             let entered = timeout(self.reactor.config.timeouts.client_login, self.handshake(stream)).await;

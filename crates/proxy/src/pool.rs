@@ -25,6 +25,7 @@ pub(crate) mod server_info;
 pub(crate) mod session_move;
 pub(crate) mod shared;
 mod slow_start;
+mod terminations;
 mod transfer;
 pub(crate) mod wait_timeout;
 pub(crate) mod waiter;
@@ -55,7 +56,6 @@ use crate::config::Config;
 use crate::config::database::{ReservePool, Retention};
 use crate::config::target::Target;
 use crate::config::timeouts::Timeouts;
-use crate::server::credential::PoolCredential;
 use crate::server::{ConnectError, connect_query, relayed};
 use crate::topology::routing::{RouteRequest, is_same};
 
@@ -88,6 +88,8 @@ pub struct Pool {
     /// The address of a server with more than its share of connections. The next connection to it that is
     /// released is closed.
     pub(crate) shed: RefCell<Option<Rc<str>>>,
+    /// The server to which `reopen` connects on the next tick.
+    reopens_at: RefCell<Option<(Rc<str>, terminations::Reopen)>>,
     /// Connections to standbys, kept for use after a failover.
     pub(crate) warm: WarmServers,
     pub(crate) slow_start: SlowStart,
@@ -131,6 +133,7 @@ impl Pool {
             total: Cell::new(0),
             opening: Cell::new(0),
             shed: RefCell::default(),
+            reopens_at: RefCell::default(),
             warm: WarmServers::default(),
             slow_start: SlowStart::default(),
             lock_watch: LockWatch::new(),
@@ -186,7 +189,7 @@ impl Pool {
                 None => self.idle.pop(),
             }?;
             let current = !self.is_retired(&server);
-            if current && routing.admits(self.route_request.get(), &server.address) && server.is_alive() {
+            if routing.admits(self.route_request.get(), &server.address) && server.is_usable() && current {
                 // The connection is idle, so its next transaction belongs to the current term.
                 server.backend.term = routing.term;
                 server.was_primary = routing
@@ -237,6 +240,9 @@ impl Pool {
         let too_many = self.share.taken() > self.max_size();
         let unwanted = self.is_unwanted(&server) || self.paused.get() || too_many || self.is_shed(&server);
         if !server.backend.clean || !admitted || old || unwanted {
+            if old || !server.backend.clean {
+                self.replace_if_last(&ctx, &server);
+            }
             drop(server);
             return;
         }
@@ -372,7 +378,7 @@ impl Pool {
     pub(crate) fn open(self: &Rc<Self>, ctx: &Rc<PoolContext>, address: &Rc<str>, slot: PoolSlot) {
         self.opening.set(self.opening.get() + 1);
         // Logins that wait for a directory server have their own limit, so that they delay no other pool.
-        let login = (!self.share.credential.lock().needs_directory).then(|| ctx.log_in());
+        let login = (!self.share.credential.lock().needs_directory()).then(|| ctx.log_in());
         let opening = LoadGuard::login(&ctx.loads.of(address));
         let (pool, ctx, address) = (self.clone(), ctx.clone(), address.clone());
         tokio::task::spawn_local(async move {
@@ -403,6 +409,7 @@ impl Pool {
                     }
                     // The waiting clients may have been routed elsewhere meanwhile.
                     if error.is_fatal && ctx.routing.borrow().admits(pool.route_request.get(), &address) {
+                        pool.explain_refusal(&ctx, &address, &error);
                         pool.login_refused(&error);
                     }
                     Some(pool.backoff.failed(&address, begun, Instant::now()))
@@ -467,12 +474,12 @@ impl Pool {
 
     /// Closes the least recently used idle connection, and returns whether there was one.
     pub fn close_oldest(&self) -> bool {
-        self.idle.oldest().is_some()
+        self.idle.oldest().map(PooledServer::discard).is_some()
     }
 
     pub fn close_idle(&self) {
         self.warm.close();
-        drop(self.idle.take());
+        self.idle.take().into_iter().for_each(PooledServer::discard);
     }
 
     /// The pool of the same user and database with another target.
@@ -483,8 +490,7 @@ impl Pool {
         }
         let other = ctx.pool(&PoolKey { target, ..self.key.clone() });
         // Keep the other pool's credential if it has clients, who may have logged in with a newer password.
-        let is_empty = |own: &PoolCredential| own.value.is_none() && !own.is_delegated;
-        if other.share.clients() == 0 || is_empty(&other.share.credential.lock()) {
+        if other.share.clients() == 0 || other.share.credential.lock().is_empty() {
             let credential = self.share.credential.lock().clone();
             *other.share.credential.lock() = credential;
         }

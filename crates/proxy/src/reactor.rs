@@ -64,9 +64,6 @@ pub struct Reactor {
     pub pooler: Rc<PoolContext>,
     /// Clients that have logged in.
     pub frontend: Rc<ClientContext>,
-    pub auth: Authenticator,
-    /// TLS towards clients, as it was last loaded.
-    pub client_tls: RefCell<Option<TlsTerminator>>,
     /// Open consoles, by the process ID in their cancel keys.
     pub consoles: RefCell<BTreeMap<u32, ConsoleEntry>>,
     /// The subscription to the agents; `None` without a cluster.
@@ -125,18 +122,17 @@ impl Reactor {
                 this.upgrade().into_iter().for_each(|this| this.on_login_failure(address))
             };
             let pooler = Rc::new(PoolContext::new(index, pool_threads, pools, dialer, Box::new(hook)));
+            let auth = Authenticator {
+                config: config.clone(),
+                pooler: pooler.clone(),
+                secrets: RefCell::new(Rc::new(secrets)),
+                cluster_hba: subscriber.as_ref().map(|subscriber| subscriber.hba().clone()),
+            };
             Self {
-                auth: Authenticator {
-                    config: config.clone(),
-                    pooler: pooler.clone(),
-                    secrets: RefCell::new(Rc::new(secrets)),
-                    cluster_hba: subscriber.as_ref().map(|subscriber| subscriber.hba().clone()),
-                },
-                frontend: Rc::new(ClientContext::new(clients, pooler.clone())),
+                frontend: Rc::new(ClientContext::new(clients, pooler.clone(), auth, tls.clients)),
                 threads,
                 config,
                 pooler,
-                client_tls: RefCell::new(tls.clients),
                 consoles: RefCell::default(),
                 subscriber,
                 started: SystemTime::now(),

@@ -31,9 +31,9 @@ fn apply(reactor: &Rc<Reactor>) -> Result<(), String> {
     let connector = Connector::load(&config.server_tls)?;
     let config = keep(config)?;
     let here = move |reactor: &Rc<Reactor>| {
-        let secrets = reactor.auth.secrets.borrow().with(config.auth.kind, common.clone());
-        *reactor.auth.secrets.borrow_mut() = Rc::new(secrets);
-        reactor.client_tls.borrow_mut().clone_from(&tls);
+        let secrets = reactor.frontend.auth.secrets.borrow().with(config.auth.kind, common.clone());
+        *reactor.frontend.auth.secrets.borrow_mut() = Rc::new(secrets);
+        reactor.frontend.tls.borrow_mut().clone_from(&tls);
         reactor.pooler.set_fixed_tls(connector.clone());
         reactor.reconfigure(config);
     };

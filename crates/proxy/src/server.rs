@@ -15,10 +15,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Instant;
 
+use route::login::Route;
 use route::{Backend, Settings};
 use tokio::time::timeout;
 use wire::frame::Header;
 
+use self::credential::ConnectionRole;
 use crate::net::buffered::BufferedSocket;
 use crate::net::liveness::CHECK_INTERVAL;
 
@@ -89,6 +91,10 @@ impl ConnectError {
     }
 }
 
+fn is_termination(error_body: &[u8]) -> bool {
+    wire::back::is_fatal(error_body) && wire::back::field(error_body, b'C') == Some(b"57P01")
+}
+
 fn collect(notifications: &mut Option<Vec<u8>>, body: &[u8]) -> io::Result<()> {
     let Some(all) = notifications else { return Ok(()) };
     if all.len() > NOTIFICATION_BYTES_MAX {
@@ -109,12 +115,11 @@ pub struct ServerConnection {
     /// The cancel key: process ID and secret.
     pub key: (u32, Vec<u8>),
     pub opened: Instant,
-    /// The connection goes through the server's agent, which can close it without delivering all the server's
-    /// output.
-    pub is_relayed: bool,
-    /// Clients that logged in before this time authenticated as a former role of the same name, and must not
-    /// use this connection.
-    pub role_since: Option<Instant>,
+    pub route: Route,
+    /// `None` if the role cannot read the catalogs.
+    pub role: Option<ConnectionRole>,
+    /// The connection has ended as it would after `pg_terminate_backend`.
+    pub may_be_terminated: bool,
     /// If set, the notifications that arrive while no client uses the connection are collected here.
     pub notifications: Option<Vec<u8>>,
 }
@@ -136,10 +141,29 @@ impl ServerConnection {
             address,
             key,
             opened,
-            is_relayed: false,
-            role_since: None,
+            route: Route::Direct,
+            role: None,
+            may_be_terminated: false,
             notifications: None,
         }
+    }
+
+    /// Whether the connection goes through the server's agent, which can close it without delivering all the server's
+    /// output.
+    pub fn is_relayed(&self) -> bool {
+        self.route != Route::Direct
+    }
+
+    /// Records a network error. A partition may have swallowed the server's own error.
+    pub fn note_failure(&mut self, kind: io::ErrorKind) {
+        // An agent that restarts can reset the connections that it relays.
+        let is_reset = kind == io::ErrorKind::ConnectionReset && !self.is_relayed();
+        self.may_be_terminated |= is_reset || kind == io::ErrorKind::TimedOut;
+    }
+
+    /// Records the body of an ErrorResponse.
+    pub fn note_error(&mut self, body: &[u8]) {
+        self.may_be_terminated |= is_termination(body);
     }
 
     /// Whether an idle connection is still open and has received only asynchronous messages. This is cheap if
@@ -152,7 +176,11 @@ impl ServerConnection {
         loop {
             match self.socket.poll_fill(&mut cx) {
                 Poll::Pending => return self.socket.input.filled().is_empty(),
-                Poll::Ready(Ok(0) | Err(_)) => return false,
+                Poll::Ready(Ok(0)) => return false,
+                Poll::Ready(Err(why)) => {
+                    self.note_failure(why.kind());
+                    return false;
+                }
                 Poll::Ready(Ok(_)) if self.consume_idle_messages() => {}
                 Poll::Ready(Ok(_)) => return false,
             }
@@ -178,7 +206,10 @@ impl ServerConnection {
                 wire::back::PARAMETER_STATUS => self.backend.parameter_status(body),
                 wire::back::NOTIFICATION if collect(&mut self.notifications, body).is_ok() => {}
                 wire::back::NOTICE => {}
-                _ => return false,
+                tag => {
+                    self.may_be_terminated |= tag == wire::back::ERROR && is_termination(body);
+                    return false;
+                }
             }
             let bytes = wire::frame::HEADER_BYTES + body.len();
             self.socket.input.consume(bytes);
@@ -271,6 +302,7 @@ impl ServerConnection {
                 }
                 wire::back::ERROR => {
                     error = Some(QueryError::read(&body));
+                    self.note_error(&body);
                     if wire::back::is_fatal(&body) {
                         break;
                     }

@@ -3,12 +3,13 @@
 use std::fs;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 use crate::harness::{TestCluster, local_sql, run_test, tanist, wait_until};
+use crate::offboarding::terminate_backends;
 
 const WHO: &str = "SELECT 'I am ' || session_user";
 
@@ -72,6 +73,16 @@ impl Company {
         command
     }
 
+    /// A session that has run a statement, and runs `WHO` when its input is closed.
+    fn idle_session(&self, port: u16, user: &str, certificate: &str) -> Child {
+        let mut psql = self.psql(port, user, certificate);
+        psql.args(["-c", "SELECT 1", "-f", "-", "-c", WHO]);
+        let mut psql =
+            psql.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        psql.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        psql
+    }
+
     fn answer(&self, port: u16, user: &str, certificate: &str) -> String {
         format!("{:?}", self.psql(port, user, certificate).args(["-c", WHO]).output().unwrap())
     }
@@ -126,9 +137,24 @@ fn certificate_admits_only_its_own_user_until_it_is_revoked() {
         }
         let answer = company.answer(forward_as_relay(company.ports[0]).await, "alice", "relay");
         assert!(answer.contains("certificate authentication failed"), "{answer}");
+        let sessions =
+            ["alice", "bob"].map(|user| (user, company.idle_session(company.ports[1], user, user)));
         company.run(&["revoke", "alice"]);
+        company.run(&["renew"]);
+        company.run(&["issue", "carol"]);
+        company.wait_until_answer("carol password=c", "carol", "I am carol").await;
         company.wait_until_answer("alice", "alice", "certificate revoked").await;
         company.wait_until_answer("bob", "bob", "I am bob").await;
+        for ((user, psql), expected) in sessions.into_iter().zip(["TAN0858", "I am bob"]) {
+            terminate_backends(&company.cluster, user).await;
+            let answer = format!("{:?}", psql.wait_with_output().unwrap());
+            assert!(answer.contains(expected), "{answer}");
+        }
+        fs::write(company.ca.join("ca.crl"), "").unwrap();
+        company
+            .cluster
+            .wait_until("the unusable list", |s| s.problems.iter().any(|p| p.code == "TAN0679"))
+            .await;
         for logged in ["Revoked", "no startup message", "authentication timed out"] {
             wait_until(|| company.proxy_log().contains(logged), logged).await;
         }
@@ -173,11 +199,7 @@ fn relayed_logins_do_not_reach_a_role_that_has_taken_the_name() {
 
         // The pool has a connection, so no server login follows the client's login with a new password.
         admin("ALTER USER carol PASSWORD 'd'");
-        let mut psql = company.psql(port, "carol password=d", "carol");
-        psql.args(["-c", "SELECT 1", "-f", "-", "-c", WHO]);
-        let mut psql =
-            psql.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        psql.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        let psql = company.idle_session(port, "carol password=d", "carol");
         admin("ALTER USER carol RENAME TO former; CREATE USER carol PASSWORD 'e'");
         let terminate =
             "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = 'former'";

@@ -15,6 +15,7 @@ use crate::harness::{
     TestCluster, end_without_client_errors, local_sql, run_test, tanist, try_tanist, wait_until,
     wait_until_async,
 };
+use crate::offboarding::terminate_backends;
 use crate::shutdown::add_local_proxy;
 
 const BASE: &str = "dc=example,dc=com";
@@ -141,20 +142,22 @@ fn every_client_is_checked_under_the_rule_for_its_own_address() {
         write(&clients).await;
         cluster.whole().await;
 
+        terminate_backends(&cluster, "alice").await;
+        write(&clients).await;
+        clients.push(log_in(ports[0], PEOPLE, "alice", PASSWORD).await.unwrap());
         directory.change_password("hush-new");
-        let terminate =
-            "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = 'alice'";
-        let primary = cluster.leader().await;
-        wait_until(|| local_sql(&cluster, &primary, terminate).trim() == "0", "empty pools").await;
-        write(&clients[..1]).await;
-        let error = clients[1].batch_execute("SELECT 1").await.unwrap_err();
-        assert!(format!("{error:?}").contains("TAN0853"), "{error:?}");
+        write(&clients).await;
+        terminate_backends(&cluster, "alice").await;
+        for (client, code) in clients.iter().zip(["TAN0858", "TAN0853", "TAN0858"]) {
+            let error = client.batch_execute("SELECT 1").await.unwrap_err();
+            assert!(format!("{error:?}").contains(code), "{error:?}");
+        }
         for port in ports {
             assert!(log_in(port, PEOPLE, "alice", PASSWORD).await.is_err());
             write(&[log_in(port, PEOPLE, "alice", "hush-new").await.unwrap()]).await;
         }
-        // Eight wrong passwords, and one attempt by the untrusted proxy.
-        assert_eq!(directory.failed_binds() - before, 9);
+        // Eight wrong passwords, and one attempt by each proxy.
+        assert_eq!(directory.failed_binds() - before, 10);
         assert_no_password_is_shown(&cluster);
         end_without_client_errors(cluster).await;
     });

@@ -26,13 +26,14 @@ const ANY: &str = "*";
 /// The settings of a new installation: a cluster, a playground, or a generated proxy configuration.
 #[must_use]
 pub fn recommended() -> ProxySettings {
-    ProxySettings::from([("pool.resolve_autocommit".to_string(), "true".to_string())])
+    ["log_connections", "pool.resolve_autocommit"].map(|key| (key.to_string(), "true".to_string())).into()
 }
 
-/// `recommended` as sections of a standalone proxy's configuration file.
+/// `recommended` for a standalone proxy's configuration file: the top-level keys, and the sections.
 #[must_use]
-pub fn recommended_sections() -> String {
-    to_config(&recommended()).unwrap_or_default().to_string()
+pub fn recommended_config() -> (String, String) {
+    let (nested, top) = recommended().into_iter().partition(|(key, _)| key.contains('.'));
+    (to_text(&top), to_config(&nested).unwrap_or_default().to_string())
 }
 
 /// The file in which the agent keeps the settings for the proxy of its host.

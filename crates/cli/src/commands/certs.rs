@@ -149,7 +149,8 @@ fn is_issued(dir: &std::path::Path, name: &NodeId, given: &ProxyCertificate) -> 
 }
 
 fn text(dir: &std::path::Path, given: &ProxyCertificate) -> String {
-    let recommended = || format!("\n{}", api::settings::proxy::recommended_sections());
+    let (keys, sections) = api::settings::proxy::recommended_config();
+    let recommended = || format!("\n{sections}");
     let rest = given.rds_ca.as_ref().map_or_else(recommended, |ca| {
         format!(
             "\n# The RDS CA bundle, and the users for which the proxy uses IAM authentication.\n[rds]\nca = {ca:?}\niam_users = []\n\n\
@@ -160,7 +161,7 @@ fn text(dir: &std::path::Path, given: &ProxyCertificate) -> String {
     });
     format!(
         "# Standalone proxy. Applications on this host connect to 127.0.0.1.\n\
-         listen = [\"127.0.0.1:6432\"]\nlisten_read = [\"127.0.0.1:6433\"]\n\n\
+         listen = [\"127.0.0.1:6432\"]\nlisten_read = [\"127.0.0.1:6433\"]\n{keys}\n\
          [cluster]\nagents = {:?}\nca = {:?}\ncert = {:?}\nkey = {:?}\nserver_tls = {}\n{rest}",
         given.agents,
         dir.join("ca.crt"),

@@ -305,7 +305,7 @@ fn database(reactor: &Rc<Reactor>, name: &str, counts: &PoolCounts) -> Row {
 
 fn user_names(reactor: &Reactor, by_pool: &CountsByPool) -> BTreeSet<String> {
     let configured = reactor.config.users.iter().map(|u| u.name.clone()).filter(|n| n != ANY);
-    let (admin, secrets) = (&reactor.config.admin, reactor.auth.secrets.borrow());
+    let (admin, secrets) = (&reactor.config.admin, reactor.frontend.auth.secrets.borrow());
     let listed = secrets.common.names.iter().chain(&admin.users).chain(&admin.stats_users).cloned();
     let seen = by_pool.keys().map(|key| key.user.clone());
     configured.chain(listed).chain(seen).chain([CONSOLE.to_string()]).collect()

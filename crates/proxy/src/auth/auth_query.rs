@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use os::sync::Mutex;
+use route::login::Verification;
 use tokio::time::timeout;
 use wire::front;
 
@@ -25,7 +26,7 @@ use crate::config::is_console;
 use crate::pool::PoolKey;
 use crate::pool::context::PoolContext;
 use crate::pool::pooled::PooledServer;
-use crate::server::credential::ServerCredential;
+use crate::server::credential::{self, ServerCredential};
 
 /// The timeout of a lookup, including the wait for a connection.
 pub const LOOKUP_LIMIT: Duration = Duration::from_secs(5);
@@ -125,8 +126,8 @@ async fn run_auth_query(
     let key =
         PoolKey { database: plan.database.to_string(), user: plan.user.to_string(), target: request.target };
     let pool = ctx.pool(&key);
-    if proof.is_some() {
-        pool.share.credential.lock().value = proof;
+    if let Some(proof) = proof {
+        pool.share.credential.lock().present(proof.into(), Verification::None, credential::now());
     }
     let mut server = pool.get().await.map_err(|error| error.message)?;
     // On an error the connection is dropped and so closed, because part of the reply may still be unread.

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use api::hba::RelayLogin;
+use api::hba::{HbaRule, RelayLogin};
 use peers::relay::CheckLimits;
 use route::Backend;
 use tokio::time::{sleep, timeout};
@@ -16,7 +16,8 @@ use wire::back::Authentication;
 
 use super::cluster_hba::{self, HbaVerdict};
 use super::{
-    AuthRequest, Authenticator, LoginError, PASSWORD_BYTES_MAX, check_own_rules, expect, known_code, send,
+    AuthRequest, Authenticator, LoginError, PASSWORD_BYTES_MAX, check_own_rules, expect, failed, known_code,
+    send,
 };
 use crate::net::buffered::BufferedSocket;
 use crate::server::credential::{RulePassword, ServerCheck};
@@ -72,7 +73,9 @@ pub async fn authenticate(
     };
     match checked.map_err(|_| unchecked("57P03", &why))? {
         Ok(role) => {
-            let keep = |(rule, value)| Arc::new(RulePassword { rule, value: Some(value).into() });
+            let keep = |(rule, value)| {
+                Arc::new(RulePassword { rule, value: Some(value).into(), recheck: ().into() })
+            };
             Ok(Some(ServerCheck { role, password: rule.cloned().zip(password).map(keep) }))
         }
         Err(RelayError::Failed(error)) => Err(LoginError::Rejected(known_code(&error.code), error.message)),
@@ -82,6 +85,29 @@ pub async fn authenticate(
         Err(RelayError::Refused(why)) => {
             tracing::info!(user = request.user, %why, "the server's agent requires a password besides the certificate");
             Ok(None)
+        }
+    }
+}
+
+/// Presents a client's password again. After a rejection, no client that shares it does so, which could lock the account.
+pub(super) async fn recheck(
+    auth: &Authenticator,
+    request: AuthRequest<'_>,
+    rule: Box<HbaRule>,
+    password: &RulePassword,
+) -> Result<(), LoginError> {
+    let login = RelayLogin::Password { user: request.user.to_string(), rule };
+    let _turn = password.recheck.lock().await;
+    let Some(value) = password.value.lock().await.clone() else { return Err(failed(request.user)) };
+    match (Check { auth, request, login: &login, password: Some(&value) })
+        .until_answered(&mut String::new())
+        .await
+    {
+        Ok(_) => Ok(()),
+        Err(RelayError::Refused(why)) => Err(LoginError::new("28000", why)),
+        Err(RelayError::Failed(error)) => {
+            password.value.lock().await.take_if(|_| error.code.starts_with("28"));
+            Err(LoginError::Rejected(known_code(&error.code), error.message))
         }
     }
 }
@@ -118,7 +144,7 @@ struct Check<'a> {
 impl Check<'_> {
     /// Tries the servers in turn until one accepts or rejects the client. Returns the role's OID, if known.
     /// The caller sets the deadline; `why` says what the check is waiting for.
-    async fn until_answered(&self, why: &mut String) -> Result<Option<String>, RelayError> {
+    async fn until_answered(&self, why: &mut String) -> Result<Option<u32>, RelayError> {
         let _slot = match self.login {
             RelayLogin::Password { user, rule } => PASSWORD_CHECKS.acquire(rule.line, user).await,
             other => CERTIFICATE_CHECKS.acquire(0, other.user()).await,
@@ -159,7 +185,7 @@ impl Check<'_> {
             .collect()
     }
 
-    async fn log_in(&self, server: &Rc<str>) -> Result<Option<String>, RelayError> {
+    async fn log_in(&self, server: &Rc<str>) -> Result<Option<u32>, RelayError> {
         let (dialer, AuthRequest { user, database, .. }) = (&self.auth.pooler.dialer, self.request);
         let dbname = self.auth.config.database(database).dbname(database).to_string().into();
         let request = LoginRequest { dialer, user, dbname: &dbname, credential: &os::sync::Mutex::default() };
@@ -178,6 +204,6 @@ impl Check<'_> {
         let rows = connection.query(ROLE).await.unwrap_or_default();
         // Wait for the backend to exit, so that it does not count against the limits of the next login.
         connection.finish().await;
-        Ok(rows.into_iter().flatten().next().flatten())
+        Ok(rows.into_iter().flatten().next().flatten().and_then(|oid| oid.parse().ok()))
     }
 }

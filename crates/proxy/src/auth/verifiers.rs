@@ -23,7 +23,7 @@ pub const CACHE_TTL: Duration = Duration::from_secs(5);
 /// client disconnects, so client retries would otherwise accumulate.
 const HELD_MAX: usize = 256;
 /// The delay between attempts while no agent can answer.
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+pub const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The maximum number of cached users.
 const USERS_MAX: usize = 10_000;
 
@@ -64,7 +64,7 @@ impl VerifierCache {
         let arrived = Instant::now();
         let refresh = async {
             let mut connection = self.primary.clone().lock_owned().await;
-            if self.cached.lock().get(user).is_some_and(|(asked, _)| *asked >= arrived) {
+            if self.was_fetched_since(user, arrived) {
                 return;
             }
             let (cache, user) = (self.for_thread(), user.to_string());
@@ -84,6 +84,10 @@ impl VerifierCache {
             let _ = request.await;
         };
         let _ = timeout(PRIMARY_WAIT, refresh).await;
+    }
+
+    pub fn was_fetched_since(&self, user: &str, time: Instant) -> bool {
+        self.cached.lock().get(user).is_some_and(|(asked, _)| *asked >= time)
     }
 
     /// The user's verifier; `None` if the user cannot log in with SCRAM. Fails if no agent answers.

@@ -50,6 +50,12 @@ impl Client {
             return Ok(());
         }
         self.lost = None;
+        let terminated = server.slot.pool.share.terminations.last();
+        if self.admission.login.borrow().needs_recheck(terminated, server.role.as_deref()) {
+            server.slot.pool.clone().give_back(server);
+            self.waiting = Some(self.recheck());
+            return Ok(());
+        }
         let after = match self.pool.key.target {
             Target::Primary => None,
             Target::Replica | Target::Any => self.session.settings().get(READ_AFTER),

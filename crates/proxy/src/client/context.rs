@@ -11,7 +11,8 @@ use route::{SendPlans, SessionOptions, StatementCache};
 
 use super::global::GlobalClients;
 use super::info::ClientInfo;
-use crate::auth::LoginError;
+use super::tls::TlsTerminator;
+use crate::auth::{Authenticator, LoginError};
 use crate::base::control::{ClientControl, ClientSignal};
 use crate::base::stats::ProxyCounters;
 use crate::config::live::LiveConfig;
@@ -38,6 +39,9 @@ pub struct ClientContext {
     pub global: Arc<GlobalClients>,
     pub config: Rc<LiveConfig>,
     pub pooler: Rc<PoolContext>,
+    pub auth: Authenticator,
+    /// TLS towards clients, as it was last loaded.
+    pub tls: RefCell<Option<TlsTerminator>>,
     /// This thread's clients, by the process ID in their cancel keys.
     pub clients: RefCell<BTreeMap<u32, ClientEntry>>,
     pub counters: ProxyCounters,
@@ -74,20 +78,34 @@ impl ClientSlot {
 impl Drop for ClientSlot {
     fn drop(&mut self) {
         self.1.share.left();
-        self.0.clients.borrow_mut().remove(&self.2);
+        let (entry, config) = (self.0.clients.borrow_mut().remove(&self.2), &self.0.config);
+        if let Some(ClientEntry { info, .. }) =
+            entry.filter(|_| config.log_connections && config.log_disconnections)
+        {
+            let (PoolKey { user, database, .. }, from) = (&self.1.key, info.address_label());
+            let seconds = info.connected.elapsed().unwrap_or_default().as_secs();
+            tracing::info!(target: "proxy::auth", id = info.id, %from, user, database, seconds, "disconnection");
+        }
         self.0.global.left(self.0.pooler.index);
         self.0.pooler.global.capacity_changed.notify_waiters();
     }
 }
 
 impl ClientContext {
-    pub fn new(global: Arc<GlobalClients>, pooler: Rc<PoolContext>) -> Self {
+    pub fn new(
+        global: Arc<GlobalClients>,
+        pooler: Rc<PoolContext>,
+        auth: Authenticator,
+        tls: Option<TlsTerminator>,
+    ) -> Self {
         let config = pooler.config.clone();
         let statement_cache = StatementCache::new(pooler.index as u64, pooler.threads.count() as u64);
         Self {
             global,
             config,
             pooler,
+            auth,
+            tls: RefCell::new(tls),
             clients: RefCell::default(),
             counters: ProxyCounters::default(),
             statement_cache: RefCell::new(statement_cache),

@@ -24,6 +24,7 @@ pub struct ClientInfo {
     pub id: u32,
     /// The client's address and the local address.
     pub addresses: (Option<SocketAddr>, Option<SocketAddr>),
+    pub(super) is_from_balancer: bool,
     /// The TLS version and cipher; empty without TLS.
     pub tls: String,
     /// The value from the startup message.
@@ -59,6 +60,7 @@ impl ClientInfo {
         Rc::new(Self {
             id,
             addresses: origin.addresses,
+            is_from_balancer: origin.is_from_balancer,
             tls: origin.tls.clone(),
             application_name,
             connected: SystemTime::now(),
@@ -126,6 +128,11 @@ impl ClientInfo {
         totals.add(PoolStat::ClientParses, more(counts.parses, seen.parses));
         totals.add(PoolStat::ServerParses, more(counts.server_parses, seen.server_parses));
         totals.add(PoolStat::Binds, more(counts.binds, seen.binds));
+    }
+
+    /// The client's address and port, for the log.
+    pub(super) fn address_label(&self) -> String {
+        self.addresses.0.map_or("[local]".to_string(), |address| address.to_string())
     }
 
     /// The `state` column of SHOW CLIENTS.

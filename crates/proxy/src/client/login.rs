@@ -3,8 +3,8 @@
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
 
+use route::login::Verification;
 use route::read_after::READ_AFTER;
 use route::{Session, Settings};
 use tokio::time::error::Elapsed;
@@ -12,12 +12,14 @@ use tokio::time::timeout;
 use wire::back::Diagnostic;
 use wire::start::{Startup, Version, negotiate};
 
+use super::admission::Admission;
 use super::context::{ClientContext, ClientEntry, ClientSlot};
 use super::info::ClientInfo;
 use super::task::ClientTask;
 use super::{CLOSE_TIMEOUT, Client, startup_params};
 use crate::auth::cluster_hba::HbaVerdict;
-use crate::auth::{self, AuthRequest, Authenticator, LoginError, delegated, known_code};
+use crate::auth::recheck::Evidence;
+use crate::auth::{self, AuthRequest, LoginError, delegated, known_code};
 use crate::base::control::ClientControl;
 use crate::base::stats::{TICK, count};
 use crate::config::settings::ClientTls;
@@ -27,8 +29,7 @@ use crate::net::cancel_key::{self, Owner};
 use crate::net::origin::Origin;
 use crate::pool::parameter_cache::ServerParameters;
 use crate::pool::{Pool, PoolKey};
-use crate::server::QueryError;
-use crate::server::credential::Detour;
+use crate::server::{QueryError, credential};
 use crate::topology::routing::RouteRequest;
 
 const APPLICATION_NAME: &str = "application_name";
@@ -41,7 +42,6 @@ pub(crate) type ClientHandles = (Rc<ClientControl>, Rc<ClientInfo>);
 /// One connection whose login is in progress.
 pub struct Login<'a> {
     pub ctx: &'a Rc<ClientContext>,
-    pub auth: &'a Authenticator,
     /// The routing target (primary, replica or any) of the listener that accepted the connection.
     pub target: Target,
     /// The identifier in `PendingLogins`.
@@ -54,9 +54,9 @@ impl Login<'_> {
         let limit = self.ctx.config.timeouts.client_login;
         let result = timeout(limit, self.log_in(&mut socket, &startup, &origin)).await;
         match self.outcome(result, &startup, &origin) {
-            Ok((pool, session, handles, slot)) => {
+            Ok((pool, session, handles, admission, slot)) => {
                 // Spawn a new task, so that an idle client does not keep the large login future alive.
-                let client = Client::new(self.ctx.clone(), pool, socket, session, handles);
+                let client = Client::new(self.ctx.clone(), pool, socket, session, handles, admission);
                 tokio::task::spawn_local(ClientTask { client, ends: None, _slot: slot });
             }
             Err(error) => close_with(&mut socket, &error).await,
@@ -88,7 +88,7 @@ impl Login<'_> {
         socket: &mut BufferedSocket,
         startup: &Startup,
         origin: &Origin,
-    ) -> Result<(Rc<Pool>, Session, ClientHandles, ClientSlot), LoginError> {
+    ) -> Result<(Rc<Pool>, Session, ClientHandles, Rc<Admission>, ClientSlot), LoginError> {
         let version = self.begin(socket, startup).await?;
         let (user, database) = names(startup)?;
         self.ctx.has_slot(false)?;
@@ -101,19 +101,23 @@ impl Login<'_> {
         if target == Target::Replica {
             settings.insert(route::settings::READ_ONLY.to_string(), "on".to_string());
         }
+        if self.ctx.config.application_name_add_host {
+            add_host(&mut settings, origin);
+        }
         let settings = Arc::new(settings);
         let admission = async {
-            let pool = self.authenticate(socket, request).await?;
-            login_parameters(&pool, &settings).await.map(|parameters| (pool, parameters))
+            let (pool, admission) = self.authenticate(socket, request).await?;
+            login_parameters(&pool, &settings).await.map(|parameters| (pool, admission, parameters))
         };
         let route_request = RouteRequest::of(&self.ctx.config, name, target);
-        let (pool, parameters) = tokio::select! {
+        let (pool, admission, parameters) = tokio::select! {
             biased;
             refusal = self.until_cut_off(route_request, origin, heartbeats) => return Err(refusal),
             admitted = admission => admitted?,
         };
         let application = settings.get(APPLICATION_NAME).cloned().unwrap_or_default();
         let (handles, secret, slot) = self.register(&pool, version, origin, application)?;
+        self.log_login(request, &admission, &handles.1);
         let mut out = Vec::new();
         auth::greeting(&mut out, parameters.iter(), handles.1.id, &secret);
         socket.write_all(&out).await?;
@@ -127,7 +131,7 @@ impl Login<'_> {
             session.enable_heartbeats();
             handles.1.heartbeats.set(true);
         }
-        Ok((pool, session, handles, slot))
+        Ok((pool, session, handles, admission, slot))
     }
 
     /// Completes with 57P03 once the proxy is cut off from the cluster and the client should try another.
@@ -147,57 +151,40 @@ impl Login<'_> {
     }
 
     /// Authenticates a client and returns its pool.
-    pub(crate) async fn authenticate(
+    pub(super) async fn authenticate(
         &self,
         socket: &mut BufferedSocket,
         request: AuthRequest<'_>,
-    ) -> Result<Rc<Pool>, LoginError> {
+    ) -> Result<(Rc<Pool>, Rc<Admission>), LoginError> {
+        let (auth, began) = (&self.ctx.auth, credential::now());
         let (database, target) = (request.database, request.target);
-        let (user, forced) = self.auth.server_identity(database, request.user);
+        let (user, forced) = auth.server_identity(database, request.user);
         let dbname = self.ctx.config.database(database).dbname(database);
-        let mut verdict = auth::check_cluster_hba(self.auth, request.origin, dbname, &user).await?;
-        if request.origin.is_physical || forced.is_some() || user != request.user {
+        let mut verdict = auth::check_cluster_hba(auth, request.origin, dbname, &user).await?;
+        let is_forced = forced.is_some() || user != request.user;
+        if request.origin.is_physical || is_forced {
             verdict = verdict.without_server()?;
         }
         // Boxed, because every connection that has yet to log in holds this future.
-        let checked = Box::pin(delegated::authenticate(self.auth, socket, request, &verdict)).await?;
+        let checked = Box::pin(delegated::authenticate(auth, socket, request, &verdict)).await?;
         let credential = match checked {
             Some(_) => None,
-            None => auth::authenticate(self.auth, socket, request).await?,
+            None => auth::authenticate(auth, socket, request).await?,
         };
         self.ctx.check_admission(database, &user, false)?;
         let pool = self.ctx.pooler.pool(&PoolKey { database: database.to_string(), user, target });
-        let is_checked = checked.is_some();
-        if checked.is_some_and(|checked| pool.share.credential.lock().admit(checked)) {
-            pool.share.access.retire();
-        }
-        let is_verified = forced.is_none()
-            && pool.key.user == request.user
-            && self.auth.uses_cluster_verifier(request.user);
-        if !is_checked && !pool.share.credential.lock().admits(credential.as_ref().filter(|_| is_verified)) {
-            let message = format!(
-                "user \"{}\" must log in with a password that the cluster has verified",
-                request.user
-            );
-            return Err(LoginError::new("28000", message));
-        }
-        let is_clients = forced.is_none();
-        if let Some(value) = forced.or(credential) {
-            let mut credential = pool.share.credential.lock();
-            if is_clients && credential.value.as_ref() != Some(&value) {
-                // A changed password may mean that the role was re-created, so do not reuse the old role's
-                // connections.
-                credential.since = Some(Instant::now());
-                pool.share.access.expire();
-            }
-            credential.replace(value, is_verified);
-            credential.detour = match verdict {
-                HbaVerdict::Authenticate { is_named: true } if is_verified => Detour::OtherName,
-                HbaVerdict::Authenticate { .. } if is_verified => Detour::OtherMethod,
-                _ => Detour::Never,
-            };
-        }
-        Ok(pool)
+        let verification = match verdict {
+            _ if !auth.uses_cluster_verifier(request.user) => Verification::None,
+            HbaVerdict::Authenticate { is_named: true } => Verification::Certificate,
+            HbaVerdict::Authenticate { is_named: false } => Verification::Rules,
+            _ => Verification::Verifier,
+        };
+        let admission = match checked {
+            Some(checked) => Admission::by_server(&pool, checked, began),
+            None if is_forced => Admission::forced(&pool, forced.or(credential), began)?,
+            None => Admission::by_proxy(&pool, credential, verification, began)?,
+        };
+        Ok((pool, Rc::new(admission)))
     }
 
     /// Registers a client and creates its cancel key. The client connection limits are checked again, because
@@ -222,6 +209,22 @@ impl Login<'_> {
         let slot = ClientSlot::new(self.ctx, pool, pid);
         self.ctx.check_admission(&pool.key.database, &pool.key.user, true)?;
         Ok((handles, secret, slot))
+    }
+
+    pub(super) fn log_login(&self, request: AuthRequest<'_>, admission: &Admission, info: &ClientInfo) {
+        if !self.ctx.config.log_connections {
+            return;
+        }
+        let method = match &admission.evidence {
+            Evidence::Directory(password) => password.rule.method.to_string(),
+            Evidence::Certificate => "cert".to_string(),
+            Evidence::Local | Evidence::Password(_) => self.ctx.auth.method_for(request).to_string(),
+        };
+        let (AuthRequest { user, database, origin, .. }, application) = (request, &info.application_name);
+        let (id, from, certificate) = (info.id, info.address_label(), origin.certificate.as_deref());
+        tracing::info!(
+            target: "proxy::auth", id, %from, user, database, method, certificate, application, "connection authorized"
+        );
     }
 
     /// Negotiates the protocol version, and enforces `tls.required`.
@@ -277,6 +280,18 @@ fn settings(startup: &Startup) -> Result<Settings, LoginError> {
         settings.insert(canonical(&lower).to_string(), text(pair.value)?);
     }
     Ok(settings)
+}
+
+/// Appends the client's address in PgBouncer's format. The name is shortened, so that the server keeps the address.
+fn add_host(settings: &mut Settings, origin: &Origin) {
+    const NAME_BYTES_MAX: usize = 63;
+    let suffix =
+        format!(" - {}", origin.addresses.0.map_or("unix".to_string(), |address| address.to_string()));
+    let given = settings.get(APPLICATION_NAME).map_or("app", String::as_str);
+    // PostgreSQL 16 and later expand any other byte to four.
+    let printable = given.chars().map(|c| if c.is_ascii_graphic() || c == ' ' { c } else { '?' });
+    let name: String = printable.take(NAME_BYTES_MAX.saturating_sub(suffix.len())).collect();
+    settings.insert(APPLICATION_NAME.to_string(), name + &suffix);
 }
 
 /// The startup `application_name`; empty if it is missing or the settings are malformed.

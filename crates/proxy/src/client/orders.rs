@@ -51,6 +51,10 @@ impl Client {
         {
             // First process the replies that arrived before the host became unreachable.
             while self.poll_server(cx)? {}
+            if let Some(server) = &mut self.server {
+                server.note_failure(std::io::ErrorKind::TimedOut);
+                server.note_loss();
+            }
             self.lose(cx, ConnectionLoss::Silent, None)?;
         }
         if self.control.take(ClientSignal::Cancel) {

@@ -63,11 +63,12 @@ async fn enter(
     let (user, database) = names(startup)?;
     ctx.has_slot(false)?;
     let request = AuthRequest { origin, user: &user, database: &database, target: login.target };
-    let pool = login.authenticate(socket, request).await?;
+    let (pool, admission) = login.authenticate(socket, request).await?;
     let server = connect(ctx, &pool, startup).await?;
     let name = startup.parameter(b"application_name").unwrap_or_default();
     let name = String::from_utf8_lossy(name).into_owned();
     let ((control, info), secret, slot) = login.register(&pool, version, origin, name)?;
+    login.log_login(request, &admission, &info);
     info.replication.set(startup.replication());
     server.info.replication.set(startup.replication());
     info.server.set(server.info.id);

@@ -29,6 +29,10 @@ impl Client {
     /// Handles a FATAL error from the server.
     #[cold]
     pub(super) fn terminated(&mut self, cx: &mut Context<'_>, fatal_body: Vec<u8>) -> Result<(), SessionEnd> {
+        if let Some(server) = &mut self.server {
+            server.note_error(&fatal_body);
+            server.note_loss();
+        }
         let Some(server) = self.server.as_ref().filter(|_| self.session.may_be_deliberate(&fatal_body))
         else {
             return self.lose(cx, ConnectionLoss::Ended, Some(&fatal_body));

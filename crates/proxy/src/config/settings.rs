@@ -31,7 +31,7 @@ pub const DEFAULT_AUTH_QUERY: &str = "SELECT rolname, rolpassword FROM pg_catalo
     WHERE rolname = $1 AND rolcanlogin AND (rolvaliduntil IS NULL OR rolvaliduntil > pg_catalog.now())";
 
 /// The top-level keys that can be set for all proxies of a cluster. The others describe one host.
-pub const CLUSTER_WIDE: [&str; 15] = [
+pub const CLUSTER_WIDE: [&str; 18] = [
     "pool",
     "limits",
     "hold",
@@ -47,6 +47,9 @@ pub const CLUSTER_WIDE: [&str; 15] = [
     "threads",
     "read_suffix",
     "write_suffix",
+    "log_connections",
+    "log_disconnections",
+    "application_name_add_host",
 ];
 
 const fn seconds(n: u64) -> Duration {
@@ -81,6 +84,12 @@ section! {
         /// On SIGTERM, `drain` disconnects each client between transactions and all others after 30 s;
         /// `wait-for-clients` waits until every client has disconnected.
         sigterm: SigtermMode = SigtermMode::Drain;
+        /// Logs each login with its user, database, address and authentication method.
+        log_connections: bool = false => pgbouncer("log_connections").pgbouncer_default("1").show().set();
+        /// With `log_connections`, also logs the end of each session.
+        log_disconnections: bool = true => pgbouncer("log_disconnections").show().set();
+        /// Appends the client's address and port to the `application_name` of its startup message.
+        application_name_add_host: bool = false => pgbouncer("application_name_add_host").show().set();
         /// The ID of this proxy among its peers, from 1 to 255; 0 disables peering. Cancel keys contain the ID.
         peer_id: u8 = 0 => translated(&["peer_id"]).restart().show();
         /// Other proxies, to which cancel requests for their clients are forwarded.

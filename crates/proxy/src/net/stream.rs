@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use rustls::pki_types::CertificateDer;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
@@ -117,8 +118,14 @@ impl Stream {
     /// The common name in the client's verified certificate.
     #[must_use]
     pub fn client_name(&self) -> Option<String> {
-        let Self::Accepted(tls) = self else { return None };
-        tls.get_ref().1.peer_certificates()?.first().and_then(certificate::common_name)
+        self.client_certificates().first().and_then(certificate::common_name)
+    }
+
+    /// The client's certificate, followed by the intermediate ones that it sent.
+    #[must_use]
+    pub fn client_certificates(&self) -> &[CertificateDer<'static>] {
+        let Self::Accepted(tls) = self else { return &[] };
+        tls.get_ref().1.peer_certificates().unwrap_or_default()
     }
 
     /// The user as which a client's process runs; unix sockets only.

@@ -109,6 +109,7 @@ impl PoolContext {
             if tidy {
                 pool.close_expired();
             }
+            pool.reopen(self);
             pool.warm_up(self, &mut warm_counts);
         }
         if tidy {

@@ -13,11 +13,15 @@ impl Pool {
         let routing = ctx.routing.borrow();
         let (limit, retention) = (ctx.config.pool.idle_timeout, self.retention.get());
         let kept = idle.into_iter().filter_map(|mut server| {
-            let needed = self.share.taken() <= retention.min_size;
-            let fresh = needed || limit.is_none_or(|limit| server.used.elapsed() < limit);
-            let good = fresh && !retention.is_old(server.opened, ctx.now.get());
-            (routing.admits(self.route_request.get(), &server.address) && good && server.is_alive())
-                .then_some(server)
+            if !routing.admits(self.route_request.get(), &server.address) || !server.is_usable() {
+                return None;
+            }
+            if retention.is_old(server.opened, ctx.now.get()) {
+                self.replace_if_last(&ctx, &server);
+                return None;
+            }
+            let needed = self.is_last_for_clients(&ctx, &server) || self.share.taken() <= retention.min_size;
+            (needed || limit.is_none_or(|limit| server.used.elapsed() < limit)).then_some(server)
         });
         self.idle.put_back(kept.collect());
         self.watch_locks(&ctx);
@@ -25,8 +29,9 @@ impl Pool {
 
     /// Closes the idle connections for which `is_unwanted` is true.
     pub fn close_unwanted(&self) {
-        let idle = self.idle.take();
-        self.idle.put_back(idle.into_iter().filter(|server| !self.is_unwanted(server)).collect());
+        let mut idle = self.idle.take();
+        idle.extract_if(.., |server| self.is_unwanted(server)).for_each(PooledServer::discard);
+        self.idle.put_back(idle);
     }
 
     /// Whether a connection is to be closed as soon as it is free.
@@ -34,7 +39,7 @@ impl Pool {
     pub(crate) fn is_unwanted(&self, server: &PooledServer) -> bool {
         server.info.close_needed.get()
             || self.is_retired(server)
-            || server.is_relayed && !self.share.credential.lock().is_relayed()
+            || server.is_relayed() && !self.share.credential.lock().is_relayed()
     }
 
     /// Whether a connection was opened before the last change to its database or role.

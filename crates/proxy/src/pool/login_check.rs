@@ -9,6 +9,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use cluster::Time;
 use tokio::time::{timeout, timeout_at};
 
 use super::Pool;
@@ -147,7 +148,7 @@ impl Pool {
         &self,
         ctx: &PoolContext,
         generation: u64,
-        begun: Instant,
+        begun: Time,
         server: &mut PooledServer,
     ) -> Result<(), ConnectError> {
         let answer = timeout(ctx.config.timeouts.server_connect, query(server, CATALOGS)).await;
@@ -155,6 +156,7 @@ impl Pool {
         let rows = rows.map_err(|why| unreachable_at(&server.address, &why))?;
         let oid = rows.as_ref().and_then(|rows| rows.first()?.get(4)?.clone());
         role::check(&login_request(ctx, self), server, begun, oid).await?;
+        self.explain_loss(ctx, server).await?;
         if let Some(rows) = rows {
             let role = rows.first().and_then(|row| row.last()?.clone());
             server.backend.may_release_all = rows.first().and_then(|row| row.get(8)?.as_deref()) == Some("t");
@@ -281,7 +283,10 @@ pub(super) async fn query(server: &mut PooledServer, text: &str) -> io::Result<O
             tracing::debug!(%why, "the server rejected a catalog query");
             Ok(None)
         }
-        Err(why) => Err(why),
+        Err(why) => {
+            server.note_loss();
+            Err(why)
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use super::login_check::{login_request, query};
 use super::outage::REPORT_AFTER;
 use super::pooled::{PoolSlot, PooledServer};
 use crate::config::target::Target;
-use crate::server::credential::PoolCredential;
+use crate::server::credential::{self, PoolCredential};
 use crate::server::login::{LoginRequest, unreachable_at};
 use crate::server::{ConnectError, ServerConnection, connect_query, relayed, role};
 
@@ -26,7 +26,7 @@ pub async fn open(
     slot: PoolSlot,
 ) -> Result<Box<PooledServer>, ConnectError> {
     let generation = slot.shared.as_ref().map_or(0, |slot| slot.generation);
-    let begun = Instant::now();
+    let begun = credential::now();
     let mut server = open_with(ctx, &login_request(ctx, pool), address.clone(), slot, &[]).await?;
     pool.read_catalogs(ctx, generation, begun, &mut server).await?;
     let ready = async {
@@ -47,11 +47,11 @@ pub async fn open_dedicated(
     slot: PoolSlot,
     more: &[(&[u8], &[u8])],
 ) -> Result<Box<PooledServer>, ConnectError> {
-    let (pool, begun) = (slot.pool.clone(), Instant::now());
+    let (pool, begun) = (slot.pool.clone(), credential::now());
     let request = LoginRequest { credential, ..login_request(ctx, &pool) };
     let mut server = open_with(ctx, &request, address.clone(), slot, more).await?;
     // In a direct login, the server itself has checked this client's credential.
-    if server.is_relayed {
+    if server.is_relayed() {
         let answer = timeout(ctx.config.timeouts.server_connect, query(&mut server, role::ROLE)).await;
         let rows = answer.map_err(|_| timed_out(&address))?.map_err(|why| unreachable_at(&address, &why))?;
         let oid = rows.and_then(|rows| rows.first()?.first()?.clone());
@@ -75,11 +75,11 @@ pub(super) async fn open_with(
     more: &[(&[u8], &[u8])],
 ) -> Result<Box<PooledServer>, ConnectError> {
     let opening = async {
-        let ((socket, (reported, key)), is_relayed) = relayed::log_in(request, &address, more).await?;
+        let ((socket, (reported, key)), route) = relayed::log_in(request, &address, more).await?;
         let term = ctx.routing.borrow().term;
         let backend = Backend::new(term, reported, ctx.config.pool.prepared_max);
         let conn = ServerConnection::new(socket, backend, address.clone(), key, Instant::now());
-        Ok(PooledServer::new(ctx, ServerConnection { is_relayed, ..conn }, slot))
+        Ok(PooledServer::new(ctx, ServerConnection { route, ..conn }, slot))
     };
     timeout(ctx.config.timeouts.server_connect, opening).await.map_err(|_| timed_out(&address))?
 }

@@ -7,12 +7,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use cluster::Time;
 use os::sync::Mutex;
+use route::login::LostConnections;
 
 use super::access::AccessCache;
 use super::load::ConnectionDistribution;
 use super::parameter_cache::ParameterCache;
-use crate::server::credential::PoolCredential;
+use crate::base::stats::micros;
+use crate::server::credential::{PoolCredential, now};
 
 /// How much longer a client on another thread must have waited to be served first.
 pub const FAIR_WITHIN: Duration = Duration::from_millis(5);
@@ -26,6 +29,7 @@ pub struct SharedPool {
     /// be replaced.
     pub(crate) access: AccessCache,
     pub(crate) credential: Mutex<PoolCredential>,
+    pub(crate) terminations: Terminations,
     pub distribution: ConnectionDistribution,
     size: AtomicUsize,
     taken: AtomicUsize,
@@ -44,6 +48,31 @@ struct ThreadState {
     since: AtomicU64,
     idle: AtomicUsize,
     pinned: AtomicUsize,
+}
+
+/// The backends that a pool has lost.
+#[derive(Debug, Default)]
+pub(crate) struct Terminations {
+    pub lost: Mutex<LostConnections>,
+    /// Read for every transaction, and therefore outside the lock.
+    last_us: AtomicU64,
+}
+
+impl Terminations {
+    /// When the pool last found that a backend was terminated.
+    #[inline]
+    pub fn last(&self) -> Time {
+        Time(Duration::from_micros(self.last_us.load(Ordering::Acquire)))
+    }
+
+    pub fn decide(&self, is_terminated: impl FnOnce(&mut LostConnections) -> bool) -> bool {
+        let mut lost = self.lost.lock();
+        let is_terminated = is_terminated(&mut lost);
+        if is_terminated {
+            self.last_us.store(micros(now().0), Ordering::Release);
+        }
+        is_terminated
+    }
 }
 
 /// The right to one connection, released when dropped.
@@ -68,6 +97,7 @@ impl SharedPool {
             parameters: ParameterCache::default(),
             access: AccessCache::default(),
             credential: Mutex::default(),
+            terminations: Terminations::default(),
             distribution: ConnectionDistribution::default(),
             size: AtomicUsize::new(size.max(1)),
             taken: AtomicUsize::new(0),

@@ -15,6 +15,7 @@ use super::shared::PoolPermit;
 use crate::net::buffered::BufferedSocket;
 use crate::net::stream::DetachedStream;
 use crate::server::ServerConnection;
+use crate::server::credential::ConnectionRole;
 
 /// A connection in transit between threads.
 pub struct ConnectionTransfer {
@@ -23,6 +24,7 @@ pub struct ConnectionTransfer {
     address: String,
     key: (u32, Vec<u8>),
     opened: Instant,
+    role: Option<ConnectionRole>,
     replayed: u64,
     slot: PoolPermit,
 }
@@ -30,13 +32,25 @@ pub struct ConnectionTransfer {
 impl PooledServer {
     /// Detaches the connection from this thread. One that cannot be moved is closed.
     fn pack(mut self: Box<Self>) -> Option<ConnectionTransfer> {
+        if !self.is_usable() {
+            return None;
+        }
         let slot = self.slot.shared.take()?;
         let address = self.address.to_string();
         self.info.moved.set(true);
-        let ServerConnection { socket, mut backend, key, opened, .. } = self.conn;
+        let ServerConnection { socket, mut backend, key, opened, role, .. } = self.conn;
         let socket = DetachedStream::of(socket.into_stream())?;
         backend.moved();
-        Some(ConnectionTransfer { socket, backend, address, key, opened, replayed: self.replayed, slot })
+        Some(ConnectionTransfer {
+            socket,
+            backend,
+            address,
+            key,
+            opened,
+            role,
+            replayed: self.replayed,
+            slot,
+        })
     }
 }
 
@@ -47,6 +61,7 @@ impl ConnectionTransfer {
         let socket = BufferedSocket::new(self.socket.into_stream()?);
         let conn = ServerConnection::new(socket, self.backend, address, self.key, self.opened);
         let mut server = PooledServer::new(ctx, conn, slot);
+        server.role = self.role;
         server.replayed = self.replayed;
         Ok(server)
     }

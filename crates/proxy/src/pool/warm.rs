@@ -20,7 +20,7 @@ use super::slow_start::{DURATION_MAX, HEAD_START_MAX};
 use super::{Pool, login_check, open};
 use crate::config::target::Target;
 use crate::server::login::unreachable_at;
-use crate::server::{ConnectError, connect_query};
+use crate::server::{ConnectError, connect_query, credential};
 
 /// The maximum number of warm connections from one thread to one standby.
 const WARM_MAX: usize = 128;
@@ -91,7 +91,7 @@ impl Pool {
             routing.successors.contains(&server.address)
                 && !old
                 && !server.info.close_needed.get()
-                && server.is_alive()
+                && server.is_usable()
         };
         let mut kept = std::mem::take(&mut *self.warm.kept.borrow_mut());
         kept.retain_mut(|server| good(server));
@@ -253,7 +253,7 @@ pub(super) async fn open_uncounted(
     generation: u64,
 ) -> Result<Box<PooledServer>, ConnectError> {
     let slot = PoolSlot::uncounted(pool, address);
-    let begun = Instant::now();
+    let begun = credential::now();
     let mut server =
         open::open_with(ctx, &login_check::login_request(ctx, pool), address.clone(), slot, &[]).await?;
     pool.read_catalogs(ctx, generation, begun, &mut server).await?;

@@ -26,7 +26,7 @@ pub(crate) fn load(tls: &ClientTls) -> Result<TlsTerminator, RunError> {
 /// Like [`load`], except that a member's proxy keeps its previous TLS configuration instead.
 pub(super) fn reload(reactor: &Reactor, tls: &ClientTls) -> Result<TlsTerminator, RunError> {
     TlsTerminator::load(tls)
-        .or_else(|_| load(tls).map(|bare| reactor.client_tls.borrow().clone().unwrap_or(bare)))
+        .or_else(|_| load(tls).map(|bare| reactor.frontend.tls.borrow().clone().unwrap_or(bare)))
 }
 
 /// Applies changed files to new clients. Unusable files are logged, and the previous ones stay in effect.
@@ -49,9 +49,9 @@ pub(crate) async fn follow(reactor: Rc<Reactor>) {
         }
         seen = contents;
         match loaded {
-            Some(Ok(tls)) => {
-                reactor.threads.post_all(move |reactor| *reactor.client_tls.borrow_mut() = Some(tls.clone()))
-            }
+            Some(Ok(tls)) => reactor
+                .threads
+                .post_all(move |reactor| *reactor.frontend.tls.borrow_mut() = Some(tls.clone())),
             Some(Err(why)) => {
                 tracing::error!(%why, "TAN0684: the CA or revocation list for client certificates is unusable");
             }

@@ -36,46 +36,9 @@ pub fn unreachable_at(address: &str, why: &io::Error) -> ConnectError {
     ConnectError::transient("08006", format!("could not connect to the server at {address}: {why}"))
 }
 
-/// Logs in with the pool's credential. If the role's password has changed and the credential no longer works,
-/// logs in through the server's agent. Also returns whether the agent relays the connection.
-pub async fn direct_or_relayed(
-    request: &LoginRequest<'_>,
-    address: &str,
-    more: &[(&[u8], &[u8])],
-) -> Result<((BufferedSocket, StartupResponse), bool), ConnectError> {
-    let tried = request.credential.lock().clone();
-    // Skip a credential that was rejected: failures would fill the server's log, and some extensions lock the
-    // role.
-    if !tried.is_outdated {
-        match negotiate(request, address, more).await {
-            Err(error) if error.code == "28P01" && tried.may_relay() => {}
-            Err(error) => return Err(error),
-            Ok(opened) => {
-                request.credential.lock().retired.take_if(|retired| tried.value.as_ref() == Some(&*retired));
-                return Ok((opened, false));
-            }
-        }
-    }
-    let stream = request.dialer.relay(address, request.user).await.map_err(|why| {
-        request.credential.lock().is_outdated = false;
-        let message = format!(
-            "TAN0850: the password of user \"{}\" has changed or expired, and the server's agent did not relay the connection: {why}",
-            request.user
-        );
-        // If the direct login was skipped, make the error transient. The next attempt connects directly,
-        // which shows whether the server itself is down.
-        ConnectError { is_fatal: !tried.is_outdated, ..ConnectError::fatal("28P01", message) }
-    })?;
-    let mut socket = BufferedSocket::new(stream);
-    let response = log_in(&mut socket, request, address, more).await?;
-    let mut current = request.credential.lock();
-    current.is_outdated |= current.value == tried.value;
-    Ok(((socket, response), true))
-}
-
 /// Connects and logs in. As in libpq, the SSL modes `allow` and `prefer` make a second attempt, with or without TLS,
 /// if the server rejects the first.
-async fn negotiate(
+pub(super) async fn negotiate(
     request: &LoginRequest<'_>,
     address: &str,
     more: &[(&[u8], &[u8])],
@@ -123,7 +86,7 @@ fn failed(request: &LoginRequest<'_>, address: &str, why: &io::Error) -> Connect
 /// The reported parameters and the cancel key.
 pub type StartupResponse = (BTreeMap<String, String>, (u32, Vec<u8>));
 
-async fn log_in(
+pub(super) async fn log_in(
     socket: &mut BufferedSocket,
     request: &LoginRequest<'_>,
     address: &str,
@@ -188,7 +151,7 @@ async fn authenticate(
     address: &str,
 ) -> Result<(), ConnectError> {
     let broken = |e: io::Error| unreachable_at(address, &e);
-    let credential = request.credential.lock().value.clone();
+    let credential = request.credential.lock().secret().map(|secret| (**secret).clone());
     let user = request.user.as_bytes();
     let password = match Authentication::read(body) {
         Some(Authentication::Ok) => return Ok(()),

@@ -4,15 +4,15 @@
 //! A trusted proxy needs no password for that. Any other presents the last password that a server has accepted.
 
 use std::fmt::Display;
-use std::sync::LazyLock;
-use std::time::Duration;
+use std::sync::{Arc, LazyLock};
 
 use api::hba::RelayLogin;
 use peers::relay::{BUSY, CheckLimits};
+use route::login::{Refusal, Route};
 use tokio::time::{Instant, timeout, timeout_at};
 use wire::back::{self, Authentication};
 
-use super::credential::{Detour, RulePassword};
+use super::credential::{RulePassword, now};
 use super::login::{self, LoginRequest, MESSAGE_BYTES_MAX, NO_SECRET, StartupResponse, unreachable_at};
 use super::{ConnectError, QueryError};
 use crate::net::buffered::BufferedSocket;
@@ -22,8 +22,6 @@ use crate::net::stream::{self, Stream};
 /// The SQLSTATE of a failed login that says nothing about the health of PostgreSQL, such as a failure of the
 /// agent or the directory server. It must not affect other pools.
 pub const RETRY_IN_POOL: &str = "08004";
-/// How long a pool uses the agent before it tries a direct login again.
-const DIRECT_RETRY: Duration = Duration::from_secs(60);
 
 /// The checks in progress on all threads. The agents apply the same limits to all proxies together.
 pub static PASSWORD_CHECKS: LazyLock<CheckLimits> = LazyLock::new(CheckLimits::default);
@@ -42,50 +40,64 @@ impl From<ConnectError> for RelayError {
     }
 }
 
-/// Logs a pool in, directly if possible. Also returns whether the connection is relayed.
+/// Logs a pool in, directly if possible. Also returns the route that succeeded.
 pub async fn log_in(
     request: &LoginRequest<'_>,
     address: &str,
     more: &[(&[u8], &[u8])],
-) -> Result<(Opened, bool), ConnectError> {
+) -> Result<(Opened, Route), ConnectError> {
     let deadline = Instant::now() + request.dialer.config.timeouts.server_connect.mul_f32(0.9);
-    let known = request.credential.lock().clone();
-    let mut direct_error = None;
-    let is_blocked = known.blocked.is_some_and(|since| since.elapsed() < DIRECT_RETRY);
-    if !is_blocked && (known.value.is_some() || !known.is_delegated) {
-        match login::direct_or_relayed(request, address, more).await {
-            Err(error)
-                if known.is_delegated && error.code.starts_with("28")
-                    || is_for_other_rule(&error, known.detour) =>
-            {
-                direct_error = Some(error);
-            }
-            Err(error) => return Err(error),
+    let (begun, known) = (now(), request.credential.lock().clone());
+    let (mut route, mut earlier) = (known.first_route(begun), None);
+    loop {
+        let outcome = match route {
+            Route::Direct => login::negotiate(request, address, more).await.map_err(RelayError::Failed),
+            Route::Outdated => without_password(request, address, more).await,
+            Route::Detour => through_agent(request, address, more, known.password(), deadline).await,
+        };
+        let error = match outcome {
             Ok(opened) => {
-                request.credential.lock().blocked = None;
-                return Ok(opened);
+                request.credential.lock().logged_in(route, begun);
+                return Ok((opened, route));
             }
-        }
+            Err(RelayError::Failed(error)) => error,
+            Err(RelayError::Refused(why)) => {
+                request.credential.lock().not_relayed();
+                agent_refused(request.user, route, earlier, &why)
+            }
+        };
+        let Some(next) = refusal(&error).and_then(|refusal| known.next_route(route, refusal)) else {
+            return Err(error);
+        };
+        (route, earlier) = (next, Some(error));
     }
-    let opened = through_agent(request, address, more, known.password.as_deref(), deadline).await;
-    let mut credential = request.credential.lock();
-    match opened {
-        Ok(opened) => {
-            credential.blocked = direct_error.map(|_| Instant::now().into_std()).or(credential.blocked);
-            Ok((opened, true))
-        }
-        Err(RelayError::Failed(error)) => Err(error),
-        Err(RelayError::Refused(why)) => {
-            credential.blocked = None;
-            let (code, direct) =
-                direct_error.map_or(("28P01".into(), String::new()), |e| (e.code, e.message + "; "));
-            let user = request.user;
-            Err(ConnectError::fatal(
-                &code,
-                format!("TAN0853: could not open a server connection for user \"{user}\": {direct}{why}"),
-            ))
-        }
+}
+
+/// `earlier` is the error of the previous route of this login.
+fn agent_refused(user: &str, route: Route, earlier: Option<ConnectError>, why: &str) -> ConnectError {
+    if route == Route::Outdated {
+        let message = format!(
+            "TAN0850: the password of user \"{user}\" has changed or expired, and the server's agent did not relay the connection: {why}"
+        );
+        // If no direct login was tried, the server itself may be down.
+        return ConnectError { is_fatal: earlier.is_some(), ..ConnectError::fatal("28P01", message) };
     }
+    let (code, direct) = earlier.map_or(("28P01".into(), String::new()), |e| (e.code, e.message + "; "));
+    ConnectError::fatal(
+        &code,
+        format!("TAN0853: could not open a server connection for user \"{user}\": {direct}{why}"),
+    )
+}
+
+async fn without_password(
+    request: &LoginRequest<'_>,
+    address: &str,
+    more: &[(&[u8], &[u8])],
+) -> Result<Opened, RelayError> {
+    let stream = request.dialer.relay(address, request.user).await;
+    let mut socket = BufferedSocket::new(stream.map_err(|why| RelayError::Refused(why.to_string()))?);
+    let response = login::log_in(&mut socket, request, address, more).await?;
+    Ok((socket, response))
 }
 
 /// Connects through the agent and sends the startup message. Returns when the server asks for the password or,
@@ -127,28 +139,27 @@ pub async fn send_password(socket: &mut BufferedSocket, password: &[u8]) -> Resu
     expect(socket, Authentication::Ok).await
 }
 
-/// Whether the rule for the proxy's address demands something else than the client's rule did.
-fn is_for_other_rule(error: &ConnectError, detour: Detour) -> bool {
-    let is_other_method =
-        [NO_SECRET, "certificate authentication failed"].iter().any(|start| error.message.starts_with(start));
-    match detour {
-        Detour::Never => false,
-        Detour::OtherMethod => is_other_method,
-        Detour::OtherName => is_other_method || error.code == "28P01",
+fn refusal(error: &ConnectError) -> Option<Refusal> {
+    if [NO_SECRET, "certificate authentication failed"].iter().any(|start| error.message.starts_with(start)) {
+        return Some(Refusal::OtherMethod);
     }
+    if error.code == "28P01" {
+        return Some(Refusal::WrongPassword);
+    }
+    error.code.starts_with("28").then_some(Refusal::Unauthorized)
 }
 
 async fn through_agent(
     request: &LoginRequest<'_>,
     address: &str,
     more: &[(&[u8], &[u8])],
-    password: Option<&RulePassword>,
+    password: Option<&Arc<RulePassword>>,
     deadline: Instant,
 ) -> Result<Opened, RelayError> {
     let login = RelayLogin::Authenticated { user: request.user.to_string() };
     let mut socket = match (start(request, address, &login, more).await, password) {
         (Err(RelayError::Refused(_)), Some(password)) => {
-            request.credential.lock().needs_directory = true;
+            request.credential.lock().require_directory();
             let checked = timeout_at(deadline, with_password(request, address, more, password)).await;
             checked.map_err(|_| not_relayed("the directory server does not answer"))??
         }
@@ -164,7 +175,7 @@ async fn with_password(
     request: &LoginRequest<'_>,
     address: &str,
     more: &[(&[u8], &[u8])],
-    RulePassword { rule, value }: &RulePassword,
+    RulePassword { rule, value, .. }: &RulePassword,
 ) -> Result<BufferedSocket, RelayError> {
     let rejected = || {
         RelayError::Refused(

@@ -1,11 +1,12 @@
 //! Verifies that a server login has reached the role that the clients authenticated as, and not another that has
 //! since taken its name.
 
-use std::time::Instant;
-
 use api::verifier::VerifierLookup;
+use cluster::Time;
+use route::login::RoleVerdict;
 use wire::scram::Verifier;
 
+use super::credential::now;
 use super::login::LoginRequest;
 use super::relayed::RETRY_IN_POOL;
 use super::{ConnectError, ServerConnection};
@@ -14,47 +15,32 @@ use super::{ConnectError, ServerConnection};
 pub const ROLE: &str = "SELECT usesysid FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid())";
 
 /// Accepts and records the role `oid`, which a login that began at `begun` has reached.
-///
-/// A relayed login has presented no password. It must reach the known role, or one whose verifier still matches the
-/// credential after the login.
 pub async fn check(
     request: &LoginRequest<'_>,
     server: &mut ServerConnection,
-    begun: Instant,
+    begun: Time,
     oid: Option<String>,
 ) -> Result<(), ConnectError> {
-    let retry = || ConnectError::transient(RETRY_IN_POOL, "the role has changed during the login");
-    let known = request.credential.lock().clone();
-    if server.is_relayed && (oid.is_none() || oid != known.role) {
-        if oid.is_none() || !known.awaits_role() {
-            return Err(replaced(request.user));
-        }
-        if known.since.is_some_and(|since| since > begun) {
-            return Err(retry());
-        }
-        // Without a value, a directory or a certificate has vouched for the name, whichever role has it.
-        if let Some(value) = &known.value
-            && !current_verifier(request, &server.address).await?.is_some_and(|current| value.fits(&current))
-        {
-            let is_superseded = request.credential.lock().value != known.value;
-            return Err(if is_superseded { retry() } else { replaced(request.user) });
-        }
+    let Some(oid) = oid.and_then(|oid| oid.parse().ok()) else {
+        // The role cannot read the catalogs. Only in a direct login has the server checked a password.
+        return if server.is_relayed() { Err(replaced(request.user)) } else { Ok(()) };
+    };
+    let mut verdict = request.credential.lock().reached(oid, server.route, begun, now());
+    if let RoleVerdict::Verify(secret) = &verdict {
+        let fits =
+            current_verifier(request, &server.address).await?.is_some_and(|current| secret.fits(&current));
+        verdict = request.credential.lock().verified(oid, fits, begun, now());
     }
-    let mut credential = request.credential.lock();
-    if let Some(oid) = oid {
-        let is_confirmed = if server.is_relayed {
-            credential.role.as_ref() == Some(&oid)
-                || credential.role == known.role && credential.value == known.value
-        } else {
-            credential.confirm_role(&oid, begun)
-        };
-        if !is_confirmed {
-            return Err(retry());
+    match verdict {
+        RoleVerdict::Accept(role) => {
+            server.role = Some(role);
+            Ok(())
         }
-        credential.set_role(oid);
+        RoleVerdict::Retry | RoleVerdict::Verify(_) => {
+            Err(ConnectError::transient(RETRY_IN_POOL, "the role has changed during the login"))
+        }
+        RoleVerdict::Replaced => Err(replaced(request.user)),
     }
-    server.role_since = credential.role_since;
-    Ok(())
 }
 
 /// The error for a client whose user name may now belong to another role.

@@ -28,8 +28,14 @@ fn keys_are_set_and_reset() {
     for undo in [&reset[..], &[("proxy", "")], &[("proxy.pool", ""), ("proxy.user", ""), ("proxy.hba", "")]] {
         assert_eq!(after(&[&some[..], undo].concat()).unwrap(), "");
     }
-    assert_eq!(after(&[some[0], ("proxy", "recommended")]).unwrap(), "pool.resolve_autocommit = true\n");
-    assert_eq!(recommended_sections(), "[pool]\nresolve_autocommit = true\n");
+    assert_eq!(
+        after(&[some[0], ("proxy", "recommended")]).unwrap(),
+        "log_connections = true\npool.resolve_autocommit = true\n"
+    );
+    assert_eq!(
+        recommended_config(),
+        ("log_connections = true\n".into(), "[pool]\nresolve_autocommit = true\n".into())
+    );
     after(&[("proxy.database.a\nb.connect_query", "SET a.b = '\"';\nSELECT 1")]).unwrap();
 }
 

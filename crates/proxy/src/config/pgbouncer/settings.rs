@@ -12,7 +12,7 @@ use crate::config::types::SslMode;
 const CASELESS: [&str; 3] = ["auth_type", "client_tls_sslmode", "server_tls_sslmode"];
 
 /// PgBouncer keys that this proxy ignores, as (key, value accepted silently, warning for any other value).
-const IGNORED_KEYS: [(&str, &str, &str); 40] = [
+const IGNORED_KEYS: [(&str, &str, &str); 37] = [
     ("pkt_buf", "", "buffering is not configurable"),
     ("ignore_startup_parameters", "", "all startup parameters are applied"),
     ("track_extra_parameters", "", "all session parameters are tracked"),
@@ -27,7 +27,6 @@ const IGNORED_KEYS: [(&str, &str, &str); 40] = [
     ("autodb_idle_timeout", "3600", "wildcard databases do not expire"),
     ("auth_ldap_options", "", "the setting applies only to auth_type = ldap"),
     ("scram_iterations", "4096", "the SCRAM iteration count is fixed at 4096"),
-    ("application_name_add_host", "0", "SHOW CLIENTS lists the client addresses"),
     (
         "disable_pqexec",
         "0",
@@ -35,8 +34,6 @@ const IGNORED_KEYS: [(&str, &str, &str); 40] = [
     ),
     ("max_packet_size", "2147483647", "PostgreSQL's limit of 1 GB applies"),
     ("logfile", "", "the log goes to stderr"),
-    ("log_connections", "", "the log level is set by TANIST_LOG"),
-    ("log_disconnections", "", "the log level is set by TANIST_LOG"),
     ("log_pooler_errors", "", "the log level is set by TANIST_LOG"),
     ("log_stats", "", "statistics are available in SHOW STATS and /metrics"),
     ("stats_period", "60", "the averaging period is fixed at 60 s"),
