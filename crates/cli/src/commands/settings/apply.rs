@@ -1,5 +1,7 @@
 //! `settings apply`: merges a file into the cluster settings, for tools that manage only some of them.
 
+use std::io::IsTerminal as _;
+
 use anyhow::Result;
 use api::Client;
 use api::settings::{FAILURE_DETECTION, SettingsDocument, from_text, proxy, to_text};
@@ -37,6 +39,13 @@ pub async fn run(client: &Client, now: &SettingsDocument, args: &Args, globals: 
     let next = read(&args.file)?;
     let wanted = merged(now, &previous, &next, &args.file)?;
     check_level(now, &wanted)?;
+    if let Some(loss) = lost_protection(&now.settings, &wanted) {
+        if std::io::stdin().is_terminal() && !args.change.dry_run && !globals.json {
+            globals.confirm(&loss)?;
+        } else {
+            eprintln!("warning: {loss}.");
+        }
+    }
     let mut outcome = put(client, wanted, now, args.change).await?;
     let (old, new) = (table(&previous)?, table(&next)?);
     for key in SIZES.into_iter().filter(|key| old.contains_key(*key) && !new.contains_key(*key)) {
@@ -54,6 +63,20 @@ pub async fn run(client: &Client, now: &SettingsDocument, args: &Args, globals: 
         }
     }
     Ok(())
+}
+
+/// Describes the access rules and the backups that `wanted` lacks. Rules are not quoted, because they can hold secrets.
+fn lost_protection(current: &Settings, wanted: &Settings) -> Option<String> {
+    let rules = current.hba.iter().enumerate().filter(|(_, line)| !line.trim_start().starts_with('#'));
+    let removed = rules.filter(|(_, line)| !wanted.hba.contains(line)).map(|(index, _)| index + 1).join(", ");
+    let mut losses = Vec::new();
+    if !removed.is_empty() {
+        losses.push(format!("removes access rules ({removed} in 'tanist settings hba')"));
+    }
+    if current.backup.is_enabled() && !wanted.backup.is_enabled() {
+        losses.push("turns backups off".to_string());
+    }
+    (!losses.is_empty()).then(|| format!("This {}", losses.join(" and ")))
 }
 
 /// The current settings without the keys of `previous`, and with those of `next`, which is the text of `file`.
