@@ -25,7 +25,7 @@ const READ_TOKEN: &str = "only-for-reading-0123456789";
 const SECRET: &str = "hunter2-5d1c";
 
 /// Every declared path, with its parameter filled in.
-fn paths() -> Vec<String> {
+pub fn paths() -> Vec<String> {
     let others = ROUTERS.iter().flat_map(|source| source.split(".route(\"").skip(1));
     let others = others.map(|rest| rest.split('"').next().unwrap());
     let declared: BTreeSet<_> =
@@ -39,7 +39,7 @@ fn paths() -> Vec<String> {
 }
 
 /// Sends one plain HTTP request. Returns the status code (0 without a response) and the response text.
-fn plain(node: &PlannedNode, request: &str, headers: &str, body: &[u8]) -> (u16, String) {
+pub fn plain(node: &PlannedNode, request: &str, headers: &str, body: &[u8]) -> (u16, String) {
     let Ok(mut socket) = TcpStream::connect((node.address.as_str(), node.api)) else {
         return (0, String::new());
     };
@@ -61,7 +61,7 @@ fn plain(node: &PlannedNode, request: &str, headers: &str, body: &[u8]) -> (u16,
     (answer.get(9..12).map_or(0, |status| status.parse().unwrap()), answer)
 }
 
-fn bearer(token: &str) -> String {
+pub fn bearer(token: &str) -> String {
     format!("Authorization: Bearer {token}\r\n")
 }
 

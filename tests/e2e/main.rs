@@ -68,6 +68,7 @@ mod storage;
 mod strict;
 mod terminal;
 mod timeouts;
+mod tokens;
 mod traces;
 mod upgrade;
 mod upgrade_checks;

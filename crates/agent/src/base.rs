@@ -15,6 +15,7 @@ pub(crate) mod member_server;
 pub(crate) mod paths;
 pub(crate) mod periodic;
 pub(crate) mod random;
+pub(crate) mod requester;
 pub(crate) mod sizing;
 pub(crate) mod snapshot;
 pub(crate) mod timer;

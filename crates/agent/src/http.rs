@@ -4,6 +4,8 @@
 #![allow(clippy::result_large_err)] // errors are HTTP responses, which are moved only once
 
 mod access;
+mod audit;
+mod caller;
 mod cookie;
 mod credentials;
 mod dashboard;
@@ -57,6 +59,10 @@ pub(crate) struct ApiState {
 }
 
 impl ApiState {
+    fn tokens(&self) -> caller::Tokens {
+        caller::Tokens { secrets: self.secret_store().clone(), store: self.store.clone() }
+    }
+
     fn secret_store(&self) -> &Arc<SecretStore> {
         &self.dispatcher.secrets.secret_store
     }
@@ -148,7 +154,8 @@ fn router(api: ApiState) -> Router {
 
 fn policy(api: &ApiState) -> access::AccessPolicy {
     access::AccessPolicy {
-        secret_store: api.secret_store().clone(),
+        tokens: api.tokens(),
+        refusals: Arc::default(),
         credentials: api.credentials.clone(),
         require_tls: api.config.api.require_tls,
         reads_need_token: api.config.api.read_token_file.is_some(),

@@ -29,6 +29,7 @@ use crate::history::HistoryEntry;
 use crate::node_stats::{NodeStats, StatsHistory};
 use crate::operations::{MaintenanceBody, OperationList, RestartBody, ScheduleBody};
 use crate::requests::hosts::{InviteBody, IssuedJoinToken};
+use crate::requests::tokens::{IssuedToken, TokenBody, TokenSummary};
 use crate::requests::{
     CommandOutcome, DrillProgress, FailoverBody, FaultBody, FaultSupport, MemberBody, NewStoreBody,
     SwitchoverBody, TagsBody,
@@ -37,7 +38,7 @@ use crate::settings;
 use crate::standby::{FollowBody, LinkBody, PromoteBody, StandbyLink};
 use crate::status::Status;
 use crate::upgrade::{ExtensionUpdate, StartUpgradeBody, UpgradeBody, UpgradeCheck};
-use AccessRole::{Anonymous, Reader};
+use AccessRole::{Anonymous, Operator, Reader};
 
 /// The access level that a request has, or that a route requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,7 +47,9 @@ pub enum AccessRole {
     Anonymous,
     /// The read-only token. A host without one allows anonymous reads.
     Reader,
-    /// The cluster's token.
+    /// A named token with the role `operate`.
+    Operator,
+    /// The cluster's token, or a named one with the role `admin`.
     Admin,
 }
 
@@ -208,23 +211,23 @@ endpoints! {
     set_rds_policy: PUT "/v1/rds/policy" (cluster::rds::Policy) -> CommandOutcome { over_rds: true };
 
     /// Starts or schedules a switchover.
-    switchover: POST "/v1/switchover" (SwitchoverBody) -> CommandOutcome;
+    switchover: POST "/v1/switchover" (SwitchoverBody) -> CommandOutcome { access: Operator };
     /// Cancels the pending switchover.
-    cancel_switchover: DELETE "/v1/switchover" -> CommandOutcome;
+    cancel_switchover: DELETE "/v1/switchover" -> CommandOutcome { access: Operator };
     /// Starts a manual failover.
     failover: POST "/v1/failover" (FailoverBody) -> CommandOutcome { over_rds: true };
     /// Pauses automatic failover.
-    pause: POST "/v1/pause" (ScheduleBody) -> CommandOutcome { over_rds: true };
+    pause: POST "/v1/pause" (ScheduleBody) -> CommandOutcome { access: Operator, over_rds: true };
     /// Resumes automatic failover.
-    resume: POST "/v1/resume" (ScheduleBody) -> CommandOutcome { over_rds: true };
+    resume: POST "/v1/resume" (ScheduleBody) -> CommandOutcome { access: Operator, over_rds: true };
     /// Reloads the PostgreSQL configuration on all members.
-    reload: POST "/v1/reload" (ScheduleBody) -> CommandOutcome;
+    reload: POST "/v1/reload" (ScheduleBody) -> CommandOutcome { access: Operator };
     /// Starts or schedules a rolling restart.
-    restart: POST "/v1/restart" (RestartBody) -> CommandOutcome;
+    restart: POST "/v1/restart" (RestartBody) -> CommandOutcome { access: Operator };
     /// Cancels the rolling restart.
-    cancel_restart: DELETE "/v1/restart" -> CommandOutcome;
+    cancel_restart: DELETE "/v1/restart" -> CommandOutcome { access: Operator };
     /// Cancels a scheduled operation.
-    cancel_plan: DELETE "/v1/plans/{id}" [id] -> CommandOutcome;
+    cancel_plan: DELETE "/v1/plans/{id}" [id] -> CommandOutcome { access: Operator };
     /// Returns the latest cluster-wide operation of each kind.
     list_operations: GET "/v1/operations" -> OperationList { access: Reader };
     /// Cancels the running operation of this kind.
@@ -235,15 +238,15 @@ endpoints! {
     /// Reads the backup repository and returns its backups, the periods that can be restored, and any gaps.
     list_backups: GET "/v1/backups" -> BackupList { access: Reader, is_slow: true };
     /// Requests a backup.
-    start_backup: POST "/v1/backups/runs" (BackupBody) -> BackupRun;
+    start_backup: POST "/v1/backups/runs" (BackupBody) -> BackupRun { access: Operator };
     /// Returns the progress or result of a backup.
     show_backup_run: GET "/v1/backups/runs/{id}" [id] -> BackupRun { access: Reader };
     /// Exempts a backup from expiry.
-    hold_backup: PUT "/v1/backups/holds/{label}" [label] -> BackupHold { is_slow: true };
+    hold_backup: PUT "/v1/backups/holds/{label}" [label] -> BackupHold { access: Operator, is_slow: true };
     /// Lets a held backup expire again.
     release_backup: DELETE "/v1/backups/holds/{label}" [label] -> BackupHold { is_slow: true };
     /// Requests a restore test.
-    start_restore_test: POST "/v1/backups/restore-tests" -> BackupRun;
+    start_restore_test: POST "/v1/backups/restore-tests" -> BackupRun { access: Operator };
     /// Returns the progress or result of a restore test.
     show_restore_test: GET "/v1/backups/restore-tests/{id}" [id] -> BackupRun { access: Reader };
     /// Starts a restore in place or its undo, which discards commits. Follow it as the operation `restore-in-place`.
@@ -271,7 +274,7 @@ endpoints! {
     /// Changes a member's tags.
     set_tags: POST "/v1/members/{node}/tags" [node] (TagsBody) -> CommandOutcome { over_rds: true };
     /// Begins or ends a member's maintenance.
-    maintenance: POST "/v1/members/{node}/maintenance" [node] (MaintenanceBody) -> CommandOutcome { over_rds: true };
+    maintenance: POST "/v1/members/{node}/maintenance" [node] (MaintenanceBody) -> CommandOutcome { access: Operator, over_rds: true };
     /// Issues a one-time join token for a host.
     invite: POST "/v1/members/{node}/token" [node] (InviteBody) -> IssuedJoinToken { over_rds: true };
     /// Re-clones a member.
@@ -280,11 +283,18 @@ endpoints! {
     /// Returns each member's certificate expiry and trusted CAs, by member name.
     show_certificates: GET "/v1/certificates" -> certificates::MemberCertificates { access: Reader };
     /// Renews the members' certificates, and optionally replaces the CA.
-    rotate_certificates: POST "/v1/certificates/rotate" (RotateCertificatesBody) -> CommandOutcome { over_rds: true };
+    rotate_certificates: POST "/v1/certificates/rotate" (RotateCertificatesBody) -> CommandOutcome { over_rds: true, is_slow: true };
     /// Issues a certificate for a standalone proxy.
     proxy_certificate: POST "/v1/certificates/proxy/{name}" [name] -> ProxyCertificate { over_rds: true };
     /// Replaces the passwords of Tanist's roles and the cluster's token.
-    rotate_secrets: POST "/v1/secrets/rotate" (RotateSecretsBody) -> CommandOutcome { over_rds: true };
+    rotate_secrets: POST "/v1/secrets/rotate" (RotateSecretsBody) -> CommandOutcome { over_rds: true, is_slow: true };
+
+    /// Returns the named API tokens.
+    list_tokens: GET "/v1/tokens" -> Vec<TokenSummary>;
+    /// Creates a named API token.
+    create_token: POST "/v1/tokens/{name}" [name] (TokenBody) -> IssuedToken { over_rds: true };
+    /// Revokes a named API token, and ends its dashboard sessions.
+    revoke_token: DELETE "/v1/tokens/{name}" [name] -> CommandOutcome { over_rds: true };
 
     /// Issues a link: the addresses and credentials that a standby cluster needs to follow this one.
     link_site: POST "/v1/site/link" (LinkBody) -> StandbyLink;
@@ -295,7 +305,7 @@ endpoints! {
 
     /// Returns the expiry time of the dashboard session.
     show_session: GET "/v1/session" -> DashboardSession { access: Anonymous, waits: false };
-    /// Exchanges the cluster's token for a session cookie. Requires an `X-Tanist` header.
+    /// Exchanges a token for a session cookie. Requires an `X-Tanist` header.
     log_in: POST "/v1/session" (LoginBody) -> DashboardSession { access: Anonymous, over_rds: true, waits: false };
     /// Ends the dashboard session. Requires an `X-Tanist` header.
     log_out: DELETE "/v1/session" -> CommandOutcome { access: Anonymous, over_rds: true, waits: false };
@@ -320,7 +330,7 @@ pub struct EventStream(pub String);
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LoginBody {
-    /// The cluster's token.
+    /// The cluster's token, or a named one.
     pub token: String,
 }
 
@@ -350,10 +360,17 @@ mod tests {
     }
 
     #[test]
-    fn mutating_endpoints_except_login_and_logout_require_the_cluster_token() {
-        let open =
-            ALL.iter().filter(|endpoint| endpoint.method != "GET" && endpoint.access != AccessRole::Admin);
-        assert_eq!(open.map(|endpoint| endpoint.name).collect::<Vec<_>>(), ["log_in", "log_out"]);
+    fn only_routine_operations_and_the_login_need_no_administrator() {
+        let changes = |role| {
+            let all = ALL.iter().filter(|endpoint| endpoint.method != "GET" && endpoint.access == role);
+            all.map(|endpoint| endpoint.name).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!([Anonymous, Reader].map(changes), ["log_in log_out", ""]);
+        assert_eq!(
+            changes(Operator),
+            "switchover cancel_switchover pause resume reload restart cancel_restart cancel_plan \
+             start_backup hold_backup start_restore_test maintenance"
+        );
     }
 
     #[test]

@@ -19,6 +19,9 @@ pub struct HistoryEntry {
     pub revision: u64,
     /// The member whose agent recorded the event.
     pub by: String,
+    /// The token and the address of the API request that caused the event, if known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requester: Option<String>,
     /// Description of the event.
     pub what: String,
     /// The line shown in the short history; absent on events that it omits. The start of an operation
@@ -49,8 +52,8 @@ pub fn entries(
     let summaries = if has_new { fold::summaries(history) } else { Vec::new() };
     history.iter().zip(summaries).filter(move |(e, _)| e.revision > since).map(|(e, summary)| {
         let (term, by, what) = (e.term.0, e.by.to_string(), e.reason.to_string());
-        let folded = summary.is_none();
-        (e, HistoryEntry { at_ms: e.at_ms, term, revision: e.revision, by, what, summary, folded })
+        let (folded, requester) = (summary.is_none(), e.requester.clone());
+        (e, HistoryEntry { at_ms: e.at_ms, term, revision: e.revision, by, requester, what, summary, folded })
     })
 }
 

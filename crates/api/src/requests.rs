@@ -1,6 +1,7 @@
 //! Request and response bodies of the mutating endpoints.
 
 pub mod hosts;
+pub mod tokens;
 
 use cluster::NodeId;
 use cluster::command::Tags;

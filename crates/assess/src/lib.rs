@@ -270,6 +270,8 @@ pub fn why(state: &ClusterState) -> String {
         | R::ReloadAsked
         | R::Planned(_)
         | R::Unplanned { .. }
+        | R::TokenCreated { .. }
+        | R::TokenRevoked(_)
         | R::Invited(_)
         | R::Redeemed(_)
         | R::Operation(..)

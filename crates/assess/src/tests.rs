@@ -41,8 +41,14 @@ fn term_reason_lists_only_the_failover_cause_and_data_loss() {
         Reason::MayBeLost { leader: id("n2").node, beyond: Lsn(1), time_ms: 300 },
         Reason::Paused,
     ] {
-        let event =
-            cluster::state::HistoryEvent { at_ms: 0, revision: 1, term: Term(1), by: id("n1").node, reason };
+        let event = cluster::state::HistoryEvent {
+            requester: None,
+            at_ms: 0,
+            revision: 1,
+            term: Term(1),
+            by: id("n1").node,
+            reason,
+        };
         state.history.push_back(event);
     }
     assert_eq!(why(&state), "failover from n2: PostgreSQL exited on n2; commits on n2 after 0/1 may be lost");

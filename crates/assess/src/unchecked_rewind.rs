@@ -63,6 +63,7 @@ mod tests {
         for reason in reasons {
             let reason = (*reason).clone();
             state.history.push_back(HistoryEvent {
+                requester: None,
                 at_ms: 0,
                 revision: 1,
                 term: Term(1),

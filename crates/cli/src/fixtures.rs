@@ -83,6 +83,7 @@ pub fn one_unreachable() -> Status {
 /// Events from the cluster's creation two days ago to a recent switchover.
 pub fn events() -> Vec<HistoryEntry> {
     let event = |revision, ago_ms: u64, term, by: &str, what: &str, summary: Option<&str>| HistoryEntry {
+        requester: None,
         at_ms: AT - ago_ms,
         term,
         revision,

@@ -18,6 +18,7 @@ mod plans;
 mod rds;
 mod standby_cluster;
 mod sync_rule;
+mod tokens;
 mod trigger;
 mod trim;
 
@@ -113,6 +114,9 @@ impl ClusterState {
             Change::Plan { at_ms, task } => plans::plan(self, c, *at_ms, task),
             Change::UnscheduleTask { id, outcome } => plans::unplan(self, c, *id, outcome.as_deref()),
             Change::RunScheduledTask { id, change } => plans::carry_out(self, c, *id, change),
+            Change::CreateToken { name, token } => tokens::create(self, c, name, token),
+            Change::RevokeToken { name } => tokens::revoke(self, c, name),
+            Change::Requested { requester, change } => self.requested(c, requester, change),
             Change::Invite { node, ticket } => invitation::invite(self, c, node, ticket),
             Change::Redeem { node, sha256, addresses } => {
                 invitation::redeem(self, c, node, sha256, addresses)
@@ -127,6 +131,14 @@ impl ClusterState {
         }
     }
 
+    fn requested(&mut self, c: &Command, requester: &str, change: &Change) -> Result<(), CommandRefusal> {
+        self.change(&Command { at_ms: c.at_ms, by: c.by.clone(), change: change.clone() })?;
+        for event in self.history.iter_mut().rev().take_while(|event| event.revision == self.revision) {
+            event.requester = Some(requester.into());
+        }
+        Ok(())
+    }
+
     fn note(&mut self, c: &Command, reason: Reason) {
         self.record(c.at_ms, &c.by, reason);
     }
@@ -137,6 +149,6 @@ impl ClusterState {
             self.history.pop_front();
         }
         let (revision, term, by) = (self.revision, self.leadership.term, by.clone());
-        self.history.push_back(HistoryEvent { at_ms, revision, term, by, reason });
+        self.history.push_back(HistoryEvent { requester: None, at_ms, revision, term, by, reason });
     }
 }

@@ -14,6 +14,7 @@ use crate::history::incident::{INCIDENT_LEVEL, Incident};
 use crate::operation::{OPERATION_LEVEL, OperationChange, OperationKind};
 use crate::plan::Task;
 use crate::policy::Settings;
+use crate::policy::token::{ApiToken, TOKEN_LEVEL};
 use crate::protocol::election_state::RebuildMethod;
 use crate::protocol::sync_rule::SyncRule;
 use crate::standby_cluster::{PromotionOrder, Source};
@@ -167,6 +168,18 @@ pub enum Change {
         node: NodeId,
         on: bool,
     },
+    CreateToken {
+        name: String,
+        token: ApiToken,
+    },
+    RevokeToken {
+        name: String,
+    },
+    /// A change through the API. Its events in the history name the token and the address of the `requester`.
+    Requested {
+        requester: String,
+        change: Box<Change>,
+    },
     /// Start a rolling restart.
     Restart {
         /// The current postmaster PID of each server, so that a repeated request restarts nothing twice.
@@ -275,6 +288,8 @@ impl Change {
             Self::Operation(..) => OPERATION_LEVEL,
             Self::Cutover(change) => change.level(),
             Self::RestartForSlots { .. } => crate::operation::SLOT_RESTART_LEVEL,
+            Self::CreateToken { .. } | Self::RevokeToken { .. } => TOKEN_LEVEL,
+            Self::Requested { change, .. } => change.level().max(TOKEN_LEVEL),
             Self::Record(_) => INCIDENT_LEVEL,
             Self::Switchover { grace_ms: Some(_), .. } => crate::policy::SESSION_LEVEL,
             Self::Standby(

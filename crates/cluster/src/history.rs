@@ -3,6 +3,8 @@
 pub mod incident;
 pub mod reason;
 
+use alloc::string::String;
+
 use serde::{Deserialize, Serialize};
 
 use crate::types::{NodeId, Term};
@@ -17,4 +19,7 @@ pub struct HistoryEvent {
     pub term: Term,
     pub by: NodeId,
     pub reason: Reason,
+    /// See `Change::Requested`.
+    #[cfg_attr(not(feature = "positional"), serde(default, skip_serializing_if = "Option::is_none"))]
+    pub requester: Option<String>,
 }

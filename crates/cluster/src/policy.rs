@@ -5,6 +5,7 @@ mod diff;
 mod level;
 pub mod redact;
 mod sizing;
+pub mod token;
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};

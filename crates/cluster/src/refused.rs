@@ -69,6 +69,8 @@ pub enum CommandRefusal {
     RuleBroken { node: NodeId, left: usize, acks: u32 },
     #[error("invalid tags for {node}: {why}")]
     BadTags { node: NodeId, why: RefusalText },
+    #[error("{0}")]
+    BadToken(RefusalText),
     #[error("invalid join token for {node}: {why}")]
     BadTicket { node: NodeId, why: RefusalText },
     #[error("scheduled operation {0} does not exist")]
@@ -130,6 +132,7 @@ impl CommandRefusal {
             Self::NothingToDo(_) => "TAN0122",
             Self::RuleBroken { .. } => "TAN0125",
             Self::BadTags { .. } => "TAN0126",
+            Self::BadToken(_) => "TAN0141",
             Self::BadTicket { .. } => "TAN0127",
             Self::NoSuchPlan(_) => "TAN0128",
             Self::StaleSettings => "TAN0129",

@@ -20,6 +20,7 @@ use crate::member::{Kind, Member, MemberState};
 use crate::mutant::{Mutant, on};
 use crate::operation::Operations;
 use crate::plan::ScheduledTask;
+use crate::policy::token::ApiToken;
 use crate::policy::{Durability, Settings};
 use crate::protocol::sync_rule::ActiveRule;
 use crate::standby_cluster::{Follows, Promoted, StandbyPhase};
@@ -114,6 +115,9 @@ pub struct ClusterState {
     /// Every major upgrade and restore in place that took effect, oldest first.
     #[cfg_attr(not(feature = "positional"), serde(skip_serializing_if = "Vec::is_empty"))]
     pub epochs: Vec<Epoch>,
+    /// The named API tokens.
+    #[cfg_attr(not(feature = "positional"), serde(skip_serializing_if = "BTreeMap::is_empty"))]
+    pub tokens: BTreeMap<String, ApiToken>,
     /// The last events, oldest first.
     pub history: VecDeque<HistoryEvent>,
 }

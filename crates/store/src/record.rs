@@ -138,6 +138,10 @@ impl RecordCodec {
     pub(crate) fn accepts_loss(entry: &[u8]) -> bool {
         let change =
             serde_json::from_slice::<Proposal<Command>>(entry).map(|proposal| proposal.command.change);
+        let change = match change {
+            Ok(Change::Requested { change, .. }) => Ok(*change),
+            other => other,
+        };
         matches!(
             change,
             Ok(Change::BeginTerm { trigger: Trigger::Operator { accept_loss, .. }, .. }) if !accept_loss.is_empty()

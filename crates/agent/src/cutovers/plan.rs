@@ -11,6 +11,7 @@ use store::SubmitError;
 
 use crate::base::clock;
 use crate::base::context::AgentContext;
+use crate::base::requester::attributed;
 
 /// The default of the proxy setting `hold.timeout_s`, which applies if no proxy reports its own.
 const DEFAULT_HOLD: Duration = Duration::from_secs(60);
@@ -110,6 +111,7 @@ pub(super) fn pause_limit(expected: Duration, hold: Duration) -> Duration {
 
 fn start_command(context: &AgentContext, term: Term, plan: CutoverPlan) -> Command {
     let change = Change::Cutover(CutoverChange::Start { term, plan: Box::new(plan) });
+    let change = attributed(&context.store.state(), change);
     Command { at_ms: clock::unix_ms(), by: context.config.name.clone(), change }
 }
 

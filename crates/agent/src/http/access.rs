@@ -1,30 +1,35 @@
-//! Authorizes every request. A route needs the cluster's token unless it is listed here or opened by its
+//! Authorizes every request. A route needs an administrator's token unless it is listed here or opened by its
 //! entry in [`api::endpoints`].
 
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use api::endpoints::{AccessRole, Endpoint};
-use axum::body::{Body, HttpBody};
+use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use http_body::Frame;
+use os::sync::Mutex;
 use sha2::{Digest, Sha256};
-use subtle::ConstantTimeEq;
+use store::Store;
 use tokio::time::timeout;
 
+use super::audit::{Entry, RefusalLimit};
+use super::caller::{Caller, Tokens, is_token};
 use super::credentials::ApiCredentials;
 use super::listener::{ConnectionInfo, READ_LIMIT};
+use super::origin;
 use super::reply::problem;
-use super::{cookie, origin};
-use crate::security::secrets::SecretStore;
+use crate::base::requester::REQUESTER;
 
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
-/// How many bytes of a request body are kept if the sender lacks the cluster's token. Only the dashboard's
+/// How many bytes of a request body are kept if the sender may change nothing. Only the dashboard's
 /// login reads such a body.
 const UNTRUSTED_BYTES_KEPT: usize = 4 * 1024;
 
@@ -32,9 +37,21 @@ const UNTRUSTED_BYTES_KEPT: usize = 4 * 1024;
 /// configured.
 const READS: [&str; 5] = ["/metrics", "/cluster", "/history", "/config", "/patroni"];
 
+/// The routes outside `/v1` that the role `operate` may change.
+const OPERATIONS: [&str; 3] = ["/switchover", "/restart", "/reload"];
+/// The reads that show secrets to an administrator.
+const SECRET_READS: [&str; 2] = ["/v1/settings", "/config"];
+
+/// A request that may proceed.
+struct Admitted {
+    role: AccessRole,
+    caller: Option<Caller>,
+}
+
 #[derive(Clone)]
 pub struct AccessPolicy {
-    pub secret_store: Arc<SecretStore>,
+    pub tokens: Tokens,
+    pub refusals: Arc<Mutex<RefusalLimit>>,
     pub credentials: Arc<ApiCredentials>,
     pub require_tls: bool,
     pub reads_need_token: bool,
@@ -45,27 +62,74 @@ pub struct AccessPolicy {
 /// The authorization middleware. It also reads the body, so that no handler waits for a slow client.
 ///
 /// Handlers find the sender's [`AccessRole`] among the request's extensions.
-pub async fn guard(
-    State(policy): State<AccessPolicy>,
+pub async fn guard(State(policy): State<AccessPolicy>, request: Request, next: Next) -> Response {
+    let entry = Entry::of(&request);
+    // A browser sends a token for a read only after a refusal.
+    let is_attempt = !request.method().is_safe() || request.headers().contains_key(header::AUTHORIZATION);
+    let (Ok(response) | Err(response)) = serve(&policy, &entry, request, next).await;
+    if is_attempt && [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&response.status()) {
+        entry.log_refusal(&policy.refusals);
+    }
+    response
+}
+
+async fn serve(
+    policy: &AccessPolicy,
+    entry: &Entry,
     request: Request,
     next: Next,
 ) -> Result<Response, Response> {
     let admitted = policy.admit(&request);
     if let Some(connection) = request.extensions().get::<ConnectionInfo>() {
-        connection.slot.touch(admitted.as_ref().is_ok_and(|role| *role != AccessRole::Anonymous));
+        connection.slot.touch(admitted.as_ref().is_ok_and(|admitted| admitted.role != AccessRole::Anonymous));
     }
-    let role = admitted?;
+    let Admitted { role, caller } = admitted?;
     let (mut head, body) = request.into_parts();
     head.extensions.insert(role);
     let refuse = |status, what: &str| problem(status, "TAN0678", what, "Nothing was changed");
-    let kept = if role == AccessRole::Admin { BODY_BYTES_MAX } else { UNTRUSTED_BYTES_KEPT };
+    let kept = if role >= AccessRole::Operator { BODY_BYTES_MAX } else { UNTRUSTED_BYTES_KEPT };
     let body = timeout(READ_LIMIT, read(body, kept))
         .await
         .map_err(|_| refuse(StatusCode::REQUEST_TIMEOUT, "the request body did not arrive in time"))?
         .ok_or_else(|| {
             refuse(StatusCode::PAYLOAD_TOO_LARGE, "the request body is incomplete or larger than 64 kB")
         })?;
-    Ok(next.run(Request::from_parts(head, Body::from(body))).await)
+    let request = Request::from_parts(head, Body::from(body));
+    let Some(caller) = caller else { return Ok(next.run(request).await) };
+    if role >= AccessRole::Operator {
+        policy.confirm(&caller).await?;
+    }
+    let reads = request.method().is_safe();
+    if !reads {
+        entry.log_change(&caller);
+    }
+    let response = REQUESTER.scope(format!("{caller} from {}", entry.from), next.run(request)).await;
+    if !reads || response.body().size_hint().exact().is_some() {
+        return Ok(response);
+    }
+    Ok(response.map(|body| Body::new(Revocable { body, caller, store: policy.tokens.store.clone() })))
+}
+
+/// A stream of events that ends with its caller's token.
+struct Revocable {
+    body: Body,
+    caller: Caller,
+    store: Store,
+}
+
+impl HttpBody for Revocable {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        if !self.caller.is_valid_in(&self.store.state()) {
+            return Poll::Ready(None);
+        }
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
 }
 
 /// Reads the whole body, and returns at most its first `kept` bytes.
@@ -86,31 +150,34 @@ async fn read(mut body: Body, kept: usize) -> Option<Vec<u8>> {
 }
 
 impl AccessPolicy {
-    fn admit(&self, request: &Request) -> Result<AccessRole, Response> {
+    fn admit(&self, request: &Request) -> Result<Admitted, Response> {
         let (headers, reads) = (request.headers(), request.method().is_safe());
         let route = request.uri().path();
         let is_dashboard = route == "/" && origin::wants_page(headers);
         let is_health_check = self.health_checks.contains(&route) && !is_dashboard;
         if reads && (is_health_check || route.starts_with("/ui/")) {
-            return Ok(AccessRole::Anonymous);
+            return Ok(Admitted { role: AccessRole::Anonymous, caller: None });
         }
         let given = PresentedToken::of(headers);
-        let has_session = cookie::until(&self.secret_store.tokens(), headers).is_some();
+        let session = self.tokens.sessions(headers).into_iter().next().map(|session| session.caller);
         let access = match Endpoint::find(request.method().as_str(), route) {
             Some(endpoint) => endpoint.access,
             None if reads && (is_dashboard || READS.contains(&route)) => AccessRole::Reader,
+            None if OPERATIONS.contains(&route) => AccessRole::Operator,
             None => AccessRole::Admin,
         };
         let logs_in = access == AccessRole::Anonymous && !reads;
-        if given.is_some() || has_session || logs_in {
+        if given.is_some() || session.is_some() || logs_in {
             self.check_transport(request)?;
         }
-        let has_token =
-            given.as_ref().is_some_and(|given| is_token(&self.secret_store.tokens(), &given.token));
-        let role = match &given {
-            _ if has_token || has_session => AccessRole::Admin,
-            Some(given) if self.is_read_token(&given.token) => AccessRole::Reader,
-            Some(_) | None => AccessRole::Anonymous,
+        // A browser can send a remembered token for reads beside the cookie of a higher role.
+        let by_token = given.as_ref().and_then(|given| self.tokens.identify(&given.token));
+        let by_token = by_token.filter(|caller| Some(caller.role()) >= session.as_ref().map(Caller::role));
+        let (has_token, caller) = (by_token.is_some(), by_token.or(session));
+        let mut role = match (&caller, &given) {
+            (Some(caller), _) => caller.role(),
+            (None, Some(given)) if self.is_read_token(&given.token) => AccessRole::Reader,
+            (None, _) => AccessRole::Anonymous,
         };
         let needed = if access == AccessRole::Reader && !self.reads_need_token {
             AccessRole::Anonymous
@@ -123,20 +190,45 @@ impl AccessPolicy {
         // A browser sends cookies and remembered passwords on behalf of any site.
         let is_explicit =
             has_token && !(given.is_some_and(|given| given.is_basic) && headers.contains_key(header::ORIGIN));
-        match (role, is_explicit) {
-            (AccessRole::Admin, false) if needed == AccessRole::Admin => {
-                origin::require_same_origin(headers).map(|()| role)
+        if role >= AccessRole::Operator
+            && !is_explicit
+            && let Err(refusal) = origin::require_same_origin(headers)
+        {
+            if needed >= AccessRole::Operator {
+                return Err(refusal);
             }
-            (AccessRole::Admin, false) => {
-                Ok(origin::require_same_origin(headers).map_or(AccessRole::Reader, |()| role))
+            role = AccessRole::Reader;
+        }
+        // A named token can then read without a quorum.
+        let shows_secrets = role == AccessRole::Admin && SECRET_READS.contains(&route);
+        if matches!(caller, Some(Caller::Named(..))) && needed < AccessRole::Operator && !shows_secrets {
+            role = AccessRole::Reader;
+        }
+        Ok(Admitted { role, caller })
+    }
+
+    /// Checks a named token against the newest state, because this member may have missed its revocation.
+    async fn confirm(&self, caller: &Caller) -> Result<(), Response> {
+        if matches!(caller, Caller::Cluster) {
+            return Ok(());
+        }
+        match self.tokens.store.read().await {
+            Ok(state) if caller.is_valid_in(&state) => Ok(()),
+            Ok(_) => Err(unauthorized(AccessRole::Anonymous, AccessRole::Admin, true)),
+            Err(_) => {
+                let what = "this member cannot check a named token, because it does not reach a majority";
+                let advice =
+                    "Nothing was changed. Select another member with --api URL, or use the cluster's token";
+                Err(problem(StatusCode::MISDIRECTED_REQUEST, "TAN0142", what, advice))
             }
-            (AccessRole::Admin, true) | (AccessRole::Anonymous | AccessRole::Reader, _) => Ok(role),
         }
     }
 
     fn check_transport(&self, request: &Request) -> Result<(), Response> {
-        let is_private =
-            request.extensions().get::<ConnectionInfo>().is_some_and(|c| c.is_tls || c.is_loopback);
+        let is_private = request
+            .extensions()
+            .get::<ConnectionInfo>()
+            .is_some_and(|c| c.is_tls || api::client::is_loopback(c.peer));
         if is_private || !self.require_tls {
             return Ok(());
         }
@@ -169,18 +261,13 @@ impl PresentedToken {
     }
 }
 
-/// Whether `given` has one of these digests.
-pub fn is_token(digests: &[[u8; 32]], given: &str) -> bool {
-    let given = Sha256::digest(given.trim());
-    digests.iter().any(|digest| given[..].ct_eq(&digest[..]).into())
-}
-
 fn unauthorized(role: AccessRole, needed: AccessRole, has_token: bool) -> Response {
     let what = match (role, needed) {
         (AccessRole::Reader, _) => "the read-only token does not permit this request",
+        (AccessRole::Operator, _) => "the role operate does not permit this request",
         _ if has_token => "the token is not valid for this cluster",
         (_, AccessRole::Reader) => "this agent requires a token for reads",
-        (_, AccessRole::Anonymous | AccessRole::Admin) => "this request requires the cluster's token",
+        _ => "this request requires the cluster's token",
     };
     let token = if needed == AccessRole::Reader { "read-only" } else { "cluster's" };
     let advice = format!(

@@ -27,11 +27,7 @@ pub fn issue(key: &[u8; 32], until_ms: u64, lifetime: Duration, is_tls: bool) ->
 }
 
 /// The expiry time of the session cookie in `headers`, if there is a valid one.
-pub fn until(keys: &[[u8; 32]], headers: &HeaderMap) -> Option<u64> {
-    keys.iter().find_map(|key| expiry_for_key(key, headers))
-}
-
-fn expiry_for_key(key: &[u8; 32], headers: &HeaderMap) -> Option<u64> {
+pub fn until(key: &[u8; 32], headers: &HeaderMap) -> Option<u64> {
     let name = name(key);
     let all = headers.get_all(header::COOKIE).iter().filter_map(|v| v.to_str().ok());
     let mut mine =

@@ -1,5 +1,6 @@
 //! Accepts HTTP and HTTPS connections on one port, with a connection limit and read timeouts.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ const TLS_HANDSHAKE: u8 = 0x16;
 #[derive(Clone)]
 pub struct ConnectionInfo {
     pub is_tls: bool,
-    pub is_loopback: bool,
+    pub peer: IpAddr,
     pub slot: Arc<ConnectionPermit>,
 }
 
@@ -41,8 +42,7 @@ pub async fn accept(listener: TcpListener, router: Router, tls: TlsAcceptor, adm
             continue;
         };
         let Some(slot) = admission.admit().await.map(Arc::new) else { continue };
-        let is_loopback = api::client::is_loopback(peer.ip());
-        let connection = ConnectionInfo { is_tls: false, is_loopback, slot: slot.clone() };
+        let connection = ConnectionInfo { is_tls: false, peer: peer.ip().to_canonical(), slot: slot.clone() };
         let served = negotiate(socket, connection, router.clone(), tls.clone());
         tokio::spawn(async move { slot.hold(served).await });
     }

@@ -29,7 +29,7 @@ pub(super) async fn wait(State(api): State<ApiState>, request: Request, next: Ne
         api.shared.wait_for(young, |p| has_all_reports(p, &api.config.name)).await;
     }
     // Unauthenticated clients must not cause store reads.
-    if !request.method().is_safe() && request.extensions().get() == Some(&AccessRole::Admin) {
+    if !request.method().is_safe() && request.extensions().get() >= Some(&AccessRole::Operator) {
         let _ = timeout(CATCH_UP_LIMIT, catch_up(&api)).await;
     }
     next.run(request).await

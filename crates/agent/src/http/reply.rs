@@ -17,6 +17,7 @@ use store::SubmitError;
 
 use super::ApiState;
 use crate::base::clock;
+use crate::base::requester::attributed;
 
 /// The advice for a change that the state of the cluster does not allow.
 pub const SEE_STATUS: &str = "Nothing was changed; check 'tanist status'";
@@ -130,6 +131,7 @@ pub(crate) fn require_membership(api: &ApiState) -> Result<(), Response> {
 
 pub(super) async fn submit(api: &ApiState, change: Change) -> Result<std::sync::Arc<ClusterState>, Response> {
     require_membership(api)?;
+    let change = attributed(&api.store.state(), change);
     let command = Command { at_ms: clock::unix_ms(), by: api.config.name.clone(), change };
     api.store.submit(command).await.map_err(submit_refusal)
 }

@@ -24,6 +24,7 @@ mod status;
 pub(crate) mod switchover;
 mod tags;
 mod timeline;
+mod tokens;
 mod upgrade;
 
 use std::marker::PhantomData;
@@ -38,7 +39,7 @@ use axum::routing::{MethodFilter, MethodRouter, on};
 use self::{
     backups::*, certificates::*, diagnostics::*, drill::*, events::*, join_tokens::*, members::*,
     new_store::*, operation_list::*, operations::*, rds::*, restore::*, secrets::*, session::*, settings::*,
-    site::*, stats::*, status::*, switchover::*, tags::*, upgrade::*,
+    site::*, stats::*, status::*, switchover::*, tags::*, tokens::*, upgrade::*,
 };
 use super::ApiState;
 use super::reply::{HttpResult, Reply, Request};

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::members::Members;
 use super::{certificates, passwords};
 use crate::base::clock;
+use crate::base::requester::attributed;
 use crate::dispatch::calls::Dispatcher;
 use crate::rpc::PeerCall;
 
@@ -100,7 +101,12 @@ impl<'a> Coordinator<'a> {
                 *state = Arc::new(state.apply(&command).map_err(SubmitError::Refused)?);
                 state.clone()
             }
-            None => self.dispatcher.context.store.submit(command).await?,
+            None => {
+                let store = &self.dispatcher.context.store;
+                store
+                    .submit(Command { change: attributed(&store.state(), command.change), ..command })
+                    .await?
+            }
         };
         state.operations.get(&self.kind).cloned().ok_or(SubmitError::Unknown)
     }

@@ -144,6 +144,7 @@ mod tests {
         state.history = (1..)
             .zip(reasons)
             .map(|(revision, (at_ms, reason))| HistoryEvent {
+                requester: None,
                 at_ms,
                 revision,
                 term: Term(if revision == 1 { 1 } else { 2 }),

@@ -43,6 +43,7 @@ pub fn all() -> Vec<(&'static str, Value)> {
         BackupEvent::ChainBroken("words".into()),
     ];
     let entry = |event| HistoryEvent {
+        requester: None,
         at_ms: 9,
         revision: 8,
         term,

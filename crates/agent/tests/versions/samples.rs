@@ -17,6 +17,7 @@ use cluster::epoch::{
 use cluster::incident::{Incident, IncidentSubject};
 use cluster::operation::{OperationChange, OperationKind, Outcome, RestoredCopy, RotationStep, Update};
 use cluster::plan::{ScheduledTask, Task};
+use cluster::policy::token::{ApiToken, TokenRole};
 use cluster::report::{
     Abbreviation, Grant, GrantRound, HistoryPrefix, LeaderReport, Progress, RecruitReply, Report,
     ServerReport, ServerState, StandbyProgress, Suspicion,
@@ -132,6 +133,10 @@ fn settings() -> Settings {
     settings
 }
 
+fn api_token() -> ApiToken {
+    ApiToken { role: TokenRole::Operate, sha256: "ab".repeat(32), created_ms: 1, expires_ms: Some(2) }
+}
+
 fn tasks() -> Vec<Task> {
     vec![
         Task::Restart { nodes: BTreeSet::from([node("n2")]), leader_first: true, anyway: true },
@@ -234,6 +239,9 @@ fn changes() -> Vec<Change> {
         Change::RunScheduledTask { id: 1, change: Box::new(Change::Pause) },
         Change::Reload,
         Change::UnscheduleTask { id: 1, outcome: Some("done".into()) },
+        Change::CreateToken { name: "deploy".into(), token: api_token() },
+        Change::RevokeToken { name: "deploy".into() },
+        Change::Requested { requester: "words".into(), change: Box::new(Change::Pause) },
         Change::Invite { node: node("n4"), ticket: ticket() },
         Change::Redeem { node: node("n4"), sha256: "ab".repeat(32), addresses: addresses() },
         Change::Raise { level: 2 },
@@ -285,6 +293,8 @@ fn reasons() -> Vec<Reason> {
         Reason::ReloadAsked,
         Reason::Planned(plan.clone()),
         Reason::Unplanned { plan, outcome: None },
+        Reason::TokenCreated { name: "deploy".into(), role: TokenRole::Read },
+        Reason::TokenRevoked("deploy".into()),
         Reason::Invited(node("n4")),
         Reason::Redeemed(node("n4")),
         Reason::Raised { level: 2 },
@@ -322,6 +332,10 @@ fn steps() -> Vec<StandbyChange> {
     ]
 }
 
+fn event(reason: Reason) -> HistoryEvent {
+    HistoryEvent { at_ms: 9, revision: 8, term: Term(7), by: node("n1"), reason, requester: None }
+}
+
 fn state() -> ClusterState {
     let leadership = Leadership {
         term: Term(7),
@@ -351,7 +365,6 @@ fn state() -> ClusterState {
         };
         (node(&format!("n{n}")), member)
     };
-    let event = |reason| HistoryEvent { at_ms: 9, revision: 8, term: Term(7), by: node("n1"), reason };
     let (mode, election) = (Durability::Quorum, ballot());
     ClusterState {
         cluster: "shop".into(),
@@ -361,6 +374,7 @@ fn state() -> ClusterState {
         rules: vec![ActiveRule { term: Term(7), leader: id("n1"), rule_number: 9, rule: rule(), mode }],
         trimmed: cluster::state::Trimmed { elections: 3, incarnation: 2, members_peak: 4, restore_ms: 5 },
         restart_yields: true,
+        tokens: [("deploy".into(), api_token())].into(),
         elections: vec![Election {
             term: Term(7),
             leader: id("n1"),
@@ -584,7 +598,8 @@ fn cutovers() -> Vec<(&'static str, Value)> {
             previous: at,
             retracted,
         }],
-        history: [HistoryEvent { at_ms: 9, revision: 6, term, by: node("n1"), reason }].into(),
+        history: [HistoryEvent { requester: Some("words".into()), revision: 6, term, ..event(reason) }]
+            .into(),
         ..ClusterState::default()
     };
     let commands =

@@ -25,7 +25,7 @@ pub fn document() -> Value {
             "schemas": schemas.take_definitions(true),
             "responses": { "Problem": { "description": "The request was refused or failed.", "content": problem } },
             "securitySchemes": {
-                "clusterToken": bearer("The cluster's token."),
+                "clusterToken": bearer("The cluster's token, or a named token whose role permits the request."),
                 "readToken": bearer("The read-only token. Reads need a token only on hosts that set read_token_file."),
             },
         },
@@ -42,7 +42,7 @@ fn operation(endpoint: &Endpoint, schemas: &mut SchemaGenerator) -> Value {
     let security = match endpoint.access {
         AccessRole::Anonymous => json!([]),
         AccessRole::Reader => json!([{}, { "readToken": [] }, { "clusterToken": [] }]),
-        AccessRole::Admin => json!([{ "clusterToken": [] }]),
+        AccessRole::Operator | AccessRole::Admin => json!([{ "clusterToken": [] }]),
     };
     let content = json!({ endpoint.media_type: { "schema": (endpoint.response)(schemas) } });
     let mut operation = json!({

@@ -64,6 +64,7 @@ fn route_row(endpoint: &Endpoint) -> String {
     let access = match endpoint.access {
         AccessRole::Anonymous => "public",
         AccessRole::Reader => "read",
+        AccessRole::Operator => "operate",
         AccessRole::Admin => "admin",
     };
     format!(

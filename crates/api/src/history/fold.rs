@@ -115,11 +115,7 @@ impl<'a> Fold<'a> {
                 self.returning.clear();
             }
             Reason::MemberAdded(node) => _ = self.added.insert(node, start),
-            Reason::Invited(node)
-                if self.added.get(node).is_some_and(|added| added.index + 1 == start.index) =>
-            {
-                return None;
-            }
+            Reason::Invited(node) if self.was_just_added(node) => return None,
             Reason::Redeemed(node) if self.added.contains_key(node) => return None,
             Reason::MemberJoined(member) => return Some(self.joined(member)),
             Reason::MemberStateChanged { member, state, rebuilt } => {
@@ -143,6 +139,8 @@ impl<'a> Fold<'a> {
             | Reason::Planned(_)
             | Reason::Unplanned { .. }
             | Reason::Standby(_)
+            | Reason::TokenCreated { .. }
+            | Reason::TokenRevoked(_)
             | Reason::Invited(_)
             | Reason::Redeemed(_)
             | Reason::Operation(..)
@@ -154,6 +152,10 @@ impl<'a> Fold<'a> {
             | Reason::Backup(_) => {}
         }
         Some(event.reason.to_string())
+    }
+
+    fn was_just_added(&self, node: &NodeId) -> bool {
+        self.added.get(node).is_some_and(|added| added.index + 1 == self.start().index)
     }
 
     /// The current event, as the start of an operation.

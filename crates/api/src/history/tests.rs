@@ -54,7 +54,14 @@ impl History {
         self.now_ms += 100;
         let last = self.events.back().map_or(0, |e| e.revision);
         let (at_ms, term) = (self.now_ms, self.term);
-        self.events.push_back(HistoryEvent { at_ms, revision: last + 1, term, by: node("n1"), reason });
+        self.events.push_back(HistoryEvent {
+            requester: None,
+            at_ms,
+            revision: last + 1,
+            term,
+            by: node("n1"),
+            reason,
+        });
         self.followed.extend(entries(&self.events, last).map(|(_, entry)| entry.summary));
         self
     }

@@ -28,7 +28,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "operation",
         ],
     ),
-    ("Configuration", &["settings", "member", "certs"]),
+    ("Configuration", &["settings", "member", "certs", "token"]),
     ("Backups", &["backup", "restore"]),
     ("Recovery", &["failover", "reinit", "site", "force-new-store"]),
     ("Services", &["run", "witness", "proxy", "steer"]),

@@ -19,7 +19,7 @@ pub struct Args {
     /// Keep printing new events; with --json, print one event per line.
     #[arg(long, short)]
     follow: bool,
-    /// Show every event and the member that recorded it. --json always includes every event.
+    /// Show every event, the member that recorded it, and who requested it. --json always includes every event.
     #[arg(long, short)]
     verbose: bool,
 }
@@ -89,7 +89,10 @@ impl Printer {
             let member = if self.verbose { format!("{:<by$}  ", e.by) } else { String::new() };
             let start = format!("  {}  {member}", clock.time_with_millis(e.at_ms));
             let indent = start.chars().count();
-            let text = output::wrap(line, self.width.saturating_sub(indent));
+            let mut text = output::wrap(line, self.width.saturating_sub(indent));
+            if let Some(requester) = e.requester.as_ref().filter(|_| self.verbose) {
+                text.push(format!("requested with {requester}"));
+            }
             let margin = |n: usize| if n == 0 { start.clone() } else { " ".repeat(indent) };
             lines.extend(text.iter().enumerate().map(|(n, l)| format!("{}{l}", margin(n))));
         }

@@ -47,6 +47,7 @@ mod site;
 mod status;
 mod steer;
 mod switchover;
+mod token;
 mod top;
 mod upgrade;
 mod witness;
@@ -168,6 +169,9 @@ commands! {
     /// List, follow or cancel switchovers, restarts, rotations and other operations.
     #[command(subcommand)]
     Operation => operation in block_on,
+    /// Create, list or revoke named API tokens.
+    #[command(subcommand)]
+    Token => token in block_on,
     /// Upgrade PostgreSQL to a new major version.
     ///
     /// Install the new version on every data member first. The command checks each host, rehearses on a copy of the

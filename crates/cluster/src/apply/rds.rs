@@ -16,9 +16,13 @@ use crate::types::NodeId;
 /// Whether `change` applies to an RDS cluster, whose members run no PostgreSQL.
 pub(super) fn admits(change: &Change) -> bool {
     use Change as C;
+    if let C::Requested { change, .. } = change {
+        return admits(change);
+    }
     matches!(change, C::Claim { .. } | C::Rds { .. } | C::Pause | C::Resume | C::Raise { .. })
         || matches!(change, C::AddMember { .. } | C::RemoveMember { .. } | C::SetTags { .. })
         || matches!(change, C::Invite { .. } | C::Redeem { .. } | C::Join { .. } | C::Operation(..))
+        || matches!(change, C::CreateToken { .. } | C::RevokeToken { .. })
 }
 
 /// Creates an RDS cluster. Term 1 opens immediately, because the RDS primary already exists.

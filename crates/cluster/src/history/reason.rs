@@ -17,6 +17,7 @@ use crate::history::incident::Incident;
 use crate::member::Tags;
 use crate::operation::{OperationKind, Outcome};
 use crate::plan::ScheduledTask;
+use crate::policy::token::TokenRole;
 use crate::policy::{Durability, redact};
 use crate::protocol::election::{Phase, Trigger};
 use crate::protocol::election_state::RebuildMethod;
@@ -124,6 +125,11 @@ pub enum Reason {
         outcome: Option<String>,
     },
     Standby(StandbyEvent),
+    TokenCreated {
+        name: String,
+        role: TokenRole,
+    },
+    TokenRevoked(String),
     /// A join token was issued.
     Invited(NodeId),
     /// A join token was used.
@@ -220,11 +226,7 @@ impl fmt::Display for Reason {
             Self::Opened { leader, timeline, switch_lsn } => {
                 write!(f, "{leader} accepts writes on timeline {timeline} from {switch_lsn}")
             }
-            Self::RuleBegan { from, to, agreed_by } => {
-                let (from, to) = (sync_standbys(from), sync_standbys(to));
-                write!(f, "changing synchronous standbys from {from} to {to}")?;
-                if agreed_by.is_empty() { Ok(()) } else { write!(f, ", agreed by {}", names(agreed_by)) }
-            }
+            Self::RuleBegan { from, to, agreed_by } => rule_began(f, from, to, agreed_by),
             Self::RuleInForce { rule, lsn } => {
                 write!(f, "synchronous standbys: {}, confirmed at {lsn}", sync_standbys(rule))
             }
@@ -264,6 +266,8 @@ impl fmt::Display for Reason {
             Self::EpochBegan(purpose) => write!(f, "starting the new database of the {purpose}"),
             Self::Backup(event) => event.fmt(f),
             Self::Standby(event) => event.fmt(f),
+            Self::TokenCreated { name, role } => write!(f, "API token {name} created with the role {role}"),
+            Self::TokenRevoked(name) => write!(f, "API token {name} revoked"),
             Self::Invited(n) => write!(f, "one-time join token issued for {n}"),
             Self::Redeemed(n) => write!(f, "{n} used its one-time join token"),
             Self::Raised { level } => write!(f, "cluster upgraded to compatibility level {level}"),
@@ -274,6 +278,17 @@ impl fmt::Display for Reason {
             Self::MayBeLost { leader, beyond, time_ms } => may_be_lost(f, leader, *beyond, *time_ms),
         }
     }
+}
+
+fn rule_began(
+    f: &mut fmt::Formatter<'_>,
+    from: &SyncRule,
+    to: &SyncRule,
+    agreed_by: &BTreeSet<NodeId>,
+) -> fmt::Result {
+    let (from, to) = (sync_standbys(from), sync_standbys(to));
+    write!(f, "changing synchronous standbys from {from} to {to}")?;
+    if agreed_by.is_empty() { Ok(()) } else { write!(f, ", agreed by {}", names(agreed_by)) }
 }
 
 fn term_began(f: &mut fmt::Formatter<'_>, trigger: &Trigger, old: &NodeId) -> fmt::Result {

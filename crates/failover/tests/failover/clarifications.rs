@@ -216,6 +216,7 @@ fn second_failover_waits_for_the_cooldown() {
     let trigger = Trigger::Missed { by: [node("n3")].into(), silent_ms: 600 };
     let reason = Reason::TermBegan { trigger, old_leader: Some(node("n3")) };
     fixture.state.history.push_back(HistoryEvent {
+        requester: None,
         at_ms: 0,
         revision: 1,
         term: Term(1),

@@ -73,7 +73,9 @@ fn mark(reason: &Reason) -> (&'static str, Option<String>) {
         R::Standby(_) => ("asked", None),
         R::Paused => ("paused", None),
         R::Resumed => ("resumed", None),
-        R::SettingsChanged { .. } | R::ReloadAsked => ("settings", None),
+        R::SettingsChanged { .. } | R::ReloadAsked | R::TokenCreated { .. } | R::TokenRevoked(_) => {
+            ("settings", None)
+        }
         R::TagsChanged { node, .. } => ("member", Some(node)),
         R::Invited(n) | R::Redeemed(n) => ("member", Some(n)),
         R::Maintenance { node, .. } => ("maintenance", Some(node)),

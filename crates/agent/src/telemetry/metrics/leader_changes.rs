@@ -137,7 +137,7 @@ mod tests {
     fn durations(events: Vec<(u64, Reason)>) -> Vec<(&'static str, u64)> {
         let event = |(i, (term, reason)): (usize, (u64, Reason))| {
             let (by, i) = (NodeId::new("n1").unwrap(), i as u64 + 1);
-            HistoryEvent { at_ms: 1_000 * i, revision: i, term: Term(term), by, reason }
+            HistoryEvent { requester: None, at_ms: 1_000 * i, revision: i, term: Term(term), by, reason }
         };
         let history = events.into_iter().enumerate().map(event).collect();
         let state = ClusterState { history, ..ClusterState::default() };

@@ -51,7 +51,14 @@ fn state() -> ClusterState {
     state.rules.push(ActiveRule { term: Term(2), leader: id("n2"), rule_number: 1, rule, mode });
     let event = |(i, reason): (usize, Reason)| {
         let by = NodeId::new("n3").unwrap();
-        HistoryEvent { at_ms: 1_000 + 50 * i as u64, revision: i as u64 + 1, term: Term(2), by, reason }
+        HistoryEvent {
+            requester: None,
+            at_ms: 1_000 + 50 * i as u64,
+            revision: i as u64 + 1,
+            term: Term(2),
+            by,
+            reason,
+        }
     };
     let missed = Trigger::Missed { by: BTreeSet::from([id("n2").node, id("n3").node]), silent_ms: 520 };
     state.history = leader_change(missed).into_iter().enumerate().map(event).collect();

@@ -242,6 +242,8 @@ pub fn kind_of(change: &Change) -> &'static str {
         Change::Plan { .. } => "plan",
         Change::UnscheduleTask { .. } => "unplan",
         Change::RunScheduledTask { .. } => "carry-out",
+        Change::CreateToken { .. } | Change::RevokeToken { .. } => "token",
+        Change::Requested { .. } => "requested",
         Change::Invite { .. } => "invite",
         Change::Redeem { .. } => "redeem",
         Change::Raise { .. } => "raise",

@@ -1,0 +1,20 @@
+//! Attributes the changes that a task submits to the API request that it serves.
+
+use cluster::ClusterState;
+use cluster::command::Change;
+use cluster::policy::token::TOKEN_LEVEL;
+
+tokio::task_local! {
+    /// The token and the address of the request, in words.
+    pub static REQUESTER: String;
+}
+
+/// Wraps `change`, unless no request caused it or some members could not read the result.
+pub fn attributed(state: &ClusterState, change: Change) -> Change {
+    match REQUESTER.try_with(String::clone) {
+        Ok(requester) if state.level >= TOKEN_LEVEL => {
+            Change::Requested { requester, change: Box::new(change) }
+        }
+        Ok(_) | Err(_) => change,
+    }
+}
