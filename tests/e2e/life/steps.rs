@@ -104,6 +104,8 @@ async fn expire_backups(life: &mut Life) {
     for _ in 0..2 {
         backup(cluster, &["now", "--full"]).await;
     }
+    // A restore test prefers a backup of the day before, which then does not expire.
+    life.calendar.advance_days(1);
     backup(cluster, &["verify"]).await;
     backup(cluster, &["now"]).await;
     wait_until(|| list(cluster).backups.iter().all(|entry| entry.label != first), "the expiry").await;
@@ -137,6 +139,8 @@ async fn replace_all_hosts(life: &mut Life) {
 }
 
 async fn upgrade_postgresql(life: &mut Life) {
+    // An upgrade is refused while a restore test is pending.
+    backup(&life.cluster, &["verify"]).await;
     life.stop_load().await;
     life.consumer.wait_until_received(&life.history).await;
     let new = release("15");
