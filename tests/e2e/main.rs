@@ -13,6 +13,7 @@ mod archive;
 mod backups;
 mod busy;
 mod cleanup;
+mod clients;
 mod company_logins;
 mod cutover_faults;
 mod declared;

@@ -1,6 +1,7 @@
 //! The serving side of the peer protocol: routes each incoming message to its handler.
 
 pub(crate) mod calls;
+pub(crate) mod clients;
 pub(crate) mod fan_out;
 mod hba;
 pub(crate) mod listener;

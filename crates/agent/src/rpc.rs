@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use api::proxies::ProxyStatus;
+use api::proxies::clients::{ClientFilter, ClientQuestion};
 use api::upgrade::UpgradeBody;
 use bytes::Bytes;
 use cluster::backup::{BackupSettings, Job};
@@ -82,6 +83,7 @@ pub enum PeerCall {
     Storage(StorageCall),
     Backup(BackupCall),
     Cutover(CutoverCall),
+    Clients(ClientsCall),
     /// Stop trusting this CA, which the member does not use. Returns `true`.
     WithdrawCa(Fingerprint),
     /// Wraps `call`. The receiver refuses it if the operation step that began at `step_revision` has ended.
@@ -113,6 +115,26 @@ pub enum BackupCall {
     PlanRestore(api::backups::RestoreBody),
     /// Checks that a restored database fits beside the current one. Returns `null`, or an error with its code.
     CheckRoom { bytes: u64 },
+}
+
+/// A call for `tanist clients`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ClientsCall {
+    /// Returns the matching sessions of the receiver's server, as a list of `ClientSession`.
+    Sessions(ClientFilter),
+    /// Asks the receiver's proxies, except those that have `answered`. Returns a list of `ProxyOutcome`.
+    Proxies { question: ClientQuestion, answered: Vec<ProxyId> },
+    /// Terminates these backends, and waits until they have exited.
+    Terminate(Vec<u32>),
+}
+
+/// Identifies a proxy process. Several can share one certificate.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ProxyId {
+    pub name: String,
+    pub listens: String,
+    pub started_ms: Option<u64>,
 }
 
 /// A call about a major upgrade or a restore in place.

@@ -28,6 +28,7 @@ use crate::diagnostics::Diagnostics;
 use crate::history::HistoryEntry;
 use crate::node_stats::{NodeStats, StatsHistory};
 use crate::operations::{MaintenanceBody, OperationList, RestartBody, ScheduleBody};
+use crate::proxies::clients::{ClientFilter, ClientList};
 use crate::requests::hosts::{InviteBody, IssuedJoinToken};
 use crate::requests::tokens::{IssuedToken, TokenBody, TokenSummary};
 use crate::requests::{
@@ -289,6 +290,10 @@ endpoints! {
     /// Replaces the passwords of Tanist's roles and the cluster's token.
     rotate_secrets: POST "/v1/secrets/rotate" (RotateSecretsBody) -> CommandOutcome { over_rds: true, is_slow: true };
 
+    /// Returns the matching clients of all proxies, and the matching direct sessions.
+    search_clients: POST "/v1/clients/search" (ClientFilter) -> ClientList { access: Operator, over_rds: true, waits: false, is_slow: true };
+    /// Disconnects those clients and sessions. At least one field of the filter is required.
+    disconnect_clients: POST "/v1/clients/disconnect" (ClientFilter) -> ClientList { access: Operator, over_rds: true, waits: false, is_slow: true };
     /// Returns the named API tokens.
     list_tokens: GET "/v1/tokens" -> Vec<TokenSummary>;
     /// Creates a named API token.
@@ -369,7 +374,7 @@ mod tests {
         assert_eq!(
             changes(Operator),
             "switchover cancel_switchover pause resume reload restart cancel_restart cancel_plan \
-             start_backup hold_backup start_restore_test maintenance"
+             start_backup hold_backup start_restore_test maintenance search_clients disconnect_clients"
         );
     }
 

@@ -55,6 +55,8 @@ pub enum HbaRequest {
     Rules,
     /// Returns one boolean for each condition.
     Evaluate(Vec<HbaCondition>),
+    /// Returns this role's [`crate::verifier::RoleLogin`].
+    Role(String),
 }
 
 /// A part of a rule that only a server can evaluate.
@@ -71,6 +73,8 @@ pub enum HbaCondition {
         /// The regular expression from `pg_hba.conf`, without its leading slash.
         pattern: String,
     },
+    /// The line of `pg_ident.conf` with the fields `system` and `role` maps the `name` in a certificate to the user.
+    Mapping { system: String, role: String, is_role_quoted: bool, name: String, user: String },
 }
 
 /// How an agent is asked to connect a proxy to its server.

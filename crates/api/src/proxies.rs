@@ -2,6 +2,8 @@
 //!
 //! It is sent as JSON, so that other versions can ignore unknown fields.
 
+pub mod clients;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +63,9 @@ pub struct ProxyStatus {
     /// Whether the proxy would find no member after a restart, because it cannot store their addresses.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub agents_outdated: bool,
+    /// When the proxy started, in Unix milliseconds; absent up to release 0.2.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub started_ms: Option<u64>,
 }
 
 /// Clients of one application that are pinned for the same reason.

@@ -30,3 +30,19 @@ impl VerifierLookup {
         serde_json::from_slice(bytes).ok()
     }
 }
+
+/// What the catalogs say about a role's logins. An unknown role has the default.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+#[serde(default)]
+#[debug("RoleLogin")]
+pub struct RoleLogin {
+    /// `pg_authid.rolpassword`, unless it has expired or is withheld.
+    pub password: Option<String>,
+    /// An MD5 hash suffices to log in, so only a trusted proxy gets it.
+    pub is_md5_withheld: bool,
+    pub can_log_in: bool,
+    /// The role has a connection limit of 0.
+    pub is_closed: bool,
+    /// The databases whose connection limit of 0 applies to the role.
+    pub closed_databases: Vec<String>,
+}

@@ -272,6 +272,7 @@ pub fn why(state: &ClusterState) -> String {
         | R::Unplanned { .. }
         | R::TokenCreated { .. }
         | R::TokenRevoked(_)
+        | R::ClientsDisconnected { .. }
         | R::Invited(_)
         | R::Redeemed(_)
         | R::Operation(..)

@@ -99,8 +99,7 @@ impl ClusterState {
             Change::Pause => operator::pause(self, c, true),
             Change::Resume => operator::pause(self, c, false),
             Change::SetSettings { settings, from } => {
-                let settings = member_parameters::admit(self, settings)?;
-                operator::settings(self, c, &settings, *from)
+                operator::settings(self, c, &member_parameters::admit(self, settings)?, *from)
             }
             Change::SetTags { node, tags } => operations::set_tags(self, c, node, tags),
             Change::Maintain { node, on } => operations::maintain(self, c, node, *on),
@@ -116,6 +115,7 @@ impl ClusterState {
             Change::RunScheduledTask { id, change } => plans::carry_out(self, c, *id, change),
             Change::CreateToken { name, token } => tokens::create(self, c, name, token),
             Change::RevokeToken { name } => tokens::revoke(self, c, name),
+            Change::ClientsDisconnected { filter, count } => self.note_disconnection(c, filter, *count),
             Change::Requested { requester, change } => self.requested(c, requester, change),
             Change::Invite { node, ticket } => invitation::invite(self, c, node, ticket),
             Change::Redeem { node, sha256, addresses } => {
@@ -136,6 +136,15 @@ impl ClusterState {
         for event in self.history.iter_mut().rev().take_while(|event| event.revision == self.revision) {
             event.requester = Some(requester.into());
         }
+        Ok(())
+    }
+
+    fn note_disconnection(&mut self, c: &Command, filter: &str, count: u64) -> Result<(), CommandRefusal> {
+        let reason = Reason::ClientsDisconnected { filter: filter.into(), count };
+        if self.history.iter().any(|event| event.at_ms == c.at_ms && event.reason == reason) {
+            return Err(CommandRefusal::NothingToDo("the request was already applied".into()));
+        }
+        self.note(c, reason);
         Ok(())
     }
 

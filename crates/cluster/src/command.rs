@@ -175,6 +175,11 @@ pub enum Change {
     RevokeToken {
         name: String,
     },
+    /// Records that an operator has disconnected the clients that `filter` describes.
+    ClientsDisconnected {
+        filter: String,
+        count: u64,
+    },
     /// A change through the API. Its events in the history name the token and the address of the `requester`.
     Requested {
         requester: String,
@@ -288,7 +293,9 @@ impl Change {
             Self::Operation(..) => OPERATION_LEVEL,
             Self::Cutover(change) => change.level(),
             Self::RestartForSlots { .. } => crate::operation::SLOT_RESTART_LEVEL,
-            Self::CreateToken { .. } | Self::RevokeToken { .. } => TOKEN_LEVEL,
+            Self::CreateToken { .. } | Self::RevokeToken { .. } | Self::ClientsDisconnected { .. } => {
+                TOKEN_LEVEL
+            }
             Self::Requested { change, .. } => change.level().max(TOKEN_LEVEL),
             Self::Record(_) => INCIDENT_LEVEL,
             Self::Switchover { grace_ms: Some(_), .. } => crate::policy::SESSION_LEVEL,

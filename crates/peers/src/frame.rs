@@ -1,6 +1,6 @@
 //! One message on the wire: four bytes of length, version, kind, body.
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::error::PeersError;
@@ -47,6 +47,8 @@ pub enum FrameKind {
     Relay = 14,
     /// A request for a certificate, from a member whose own has expired.
     Renewal = 15,
+    /// An agent's request to a subscriber. It begins with an 8-byte number, which the `Answer` repeats.
+    Question = 16,
 }
 
 impl FrameKind {
@@ -61,6 +63,18 @@ impl FrameKind {
 pub struct Frame {
     pub kind: FrameKind,
     pub body: Bytes,
+}
+
+impl Frame {
+    pub(crate) fn numbered(kind: FrameKind, number: u64, body: &[u8]) -> Self {
+        Self { kind, body: [&number.to_be_bytes(), body].concat().into() }
+    }
+
+    pub(crate) fn split_number(mut self) -> Result<(u64, Bytes), PeersError> {
+        let number =
+            self.body.try_get_u64().map_err(|_| PeersError::BadFrame("the message has no number"))?;
+        Ok((number, self.body))
+    }
 }
 
 /// Writes and flushes one frame. Fails if the body exceeds [`BODY_BYTES_MAX`].

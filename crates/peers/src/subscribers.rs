@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use os::sync::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::dial::USER_TIMEOUT;
@@ -28,9 +28,9 @@ pub const KEEP_ALIVE: Duration = Duration::from_millis(250);
 const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(1);
 /// The capacity of the queue of lease requests. Further requests are dropped, and subscribers retry.
 const LEASE_REQUESTS_MAX: usize = 256;
-/// The capacity of each subscriber's queue of leases. Further leases are dropped.
-const LEASES_MAX: usize = 16;
-/// The size limit of a message from a subscriber.
+/// The capacity of each subscriber's queue of leases and questions. Further ones are dropped.
+const OUTBOX_MAX: usize = 16;
+/// The size limit of a message from a subscriber, other than an answer.
 pub const MESSAGE_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +58,10 @@ struct Inner {
     present: watch::Sender<SubscriberMap>,
     next: AtomicU64,
     lease_requests: mpsc::Sender<SubscriberLeaseRequest>,
-    answers: Mutex<BTreeMap<u64, mpsc::Sender<Bytes>>>,
+    outboxes: Mutex<BTreeMap<u64, mpsc::Sender<Frame>>>,
+    /// The open questions, by the numbers of the subscriber and the question.
+    questions: Mutex<BTreeMap<(u64, u64), oneshot::Sender<Bytes>>>,
+    departed: Mutex<SubscriberMap>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,9 +94,13 @@ struct SubscriberGuard<'a> {
 
 impl Drop for SubscriberGuard<'_> {
     fn drop(&mut self) {
-        self.of.0.answers.lock().remove(&self.number);
+        self.of.0.outboxes.lock().remove(&self.number);
         self.of.0.present.send_modify(|present| {
-            present.remove(&self.number);
+            let mut departed = self.of.0.departed.lock();
+            departed.extend(present.remove_entry(&self.number));
+            if departed.len() > SUBSCRIBERS_MAX {
+                departed.pop_first();
+            }
         });
     }
 }
@@ -104,8 +111,11 @@ impl Subscribers {
     pub fn open() -> (Self, mpsc::Receiver<SubscriberLeaseRequest>) {
         let (newest, present) = (watch::Sender::new(None), watch::Sender::new(SubscriberMap::new()));
         let (lease_requests, asked) = mpsc::channel(LEASE_REQUESTS_MAX);
-        let (next, answers) = (AtomicU64::new(0), Mutex::default());
-        (Self(Arc::new(Inner { newest, present, next, lease_requests, answers })), asked)
+        let (next, outboxes, questions, departed) = Default::default();
+        (
+            Self(Arc::new(Inner { newest, present, next, lease_requests, outboxes, questions, departed })),
+            asked,
+        )
     }
 
     /// Replaces the snapshot. It is sent immediately if it is `urgent`, or if half of the keep-alive interval
@@ -129,10 +139,26 @@ impl Subscribers {
 
     /// Sends a lease to a subscriber, if it is still connected.
     pub fn give_lease(&self, to: u64, body: Bytes) {
-        if let Some(answers) = self.0.answers.lock().get(&to) {
+        if let Some(outbox) = self.0.outboxes.lock().get(&to) {
             // If the queue is full, the subscriber will request another lease.
-            let _ = answers.try_send(body);
+            let _ = outbox.try_send(Frame { kind: FrameKind::Lease, body });
         }
+    }
+
+    /// The most recent subscribers whose connection has ended, and who have not subscribed again.
+    #[must_use]
+    pub fn departed(&self) -> SubscriberMap {
+        self.0.departed.lock().clone()
+    }
+
+    /// Sends a question to a subscriber; `None` if it does not answer within `limit`.
+    pub async fn ask(&self, to: u64, body: &[u8], limit: Duration) -> Option<Bytes> {
+        let number = self.0.next.fetch_add(1, Ordering::Relaxed);
+        let (sender, answer) = oneshot::channel();
+        self.0.questions.lock().retain(|_, sender| !sender.is_closed());
+        self.0.questions.lock().insert((to, number), sender);
+        self.0.outboxes.lock().get(&to)?.try_send(Frame::numbered(FrameKind::Question, number, body)).ok()?;
+        timeout(limit, answer).await.ok()?.ok()
     }
 
     /// Forgets all `Drained` messages, because they refer to an earlier drain.
@@ -152,11 +178,11 @@ impl Subscribers {
         expiry: Option<Expiry>,
     ) -> Result<(), PeersError> {
         let guard = self.enter(who, expiry)?;
-        let (answer, answers) = mpsc::channel(LEASES_MAX);
-        self.0.answers.lock().insert(guard.number, answer);
+        let (outbox, queued) = mpsc::channel(OUTBOX_MAX);
+        self.0.outboxes.lock().insert(guard.number, outbox);
         let (mut from, mut to) = tokio::io::split(stream);
         tokio::select! {
-            ended = self.send_updates(&mut to, answers) => ended,
+            ended = self.send_updates(&mut to, queued) => ended,
             ended = self.receive_messages(&mut from, guard.number) => ended,
         }
     }
@@ -166,6 +192,7 @@ impl Subscribers {
         let entered = self.0.present.send_if_modified(|present| {
             let room = present.len() < SUBSCRIBERS_MAX;
             if room {
+                self.0.departed.lock().retain(|_, former| former.who != who);
                 present.insert(number, Subscriber { who, expiry, drained: None, presence: None });
             }
             room
@@ -177,7 +204,7 @@ impl Subscribers {
     async fn send_updates(
         &self,
         to: &mut (impl AsyncWrite + Unpin),
-        mut leases: mpsc::Receiver<Bytes>,
+        mut queued: mpsc::Receiver<Frame>,
     ) -> Result<(), PeersError> {
         let mut newest = self.0.newest.subscribe();
         let mut due = Instant::now();
@@ -187,9 +214,9 @@ impl Subscribers {
                     if changed.is_err() { return Ok(()) }
                 }
                 () = sleep_until(due) => {}
-                lease = leases.recv() => {
-                    let Some(body) = lease else { return Ok(()) };
-                    write(to, Frame { kind: FrameKind::Lease, body }).await?;
+                frame = queued.recv() => {
+                    let Some(frame) = frame else { return Ok(()) };
+                    write(to, frame).await?;
                     continue;
                 }
             }
@@ -207,6 +234,13 @@ impl Subscribers {
         number: u64,
     ) -> Result<(), PeersError> {
         while let Some(frame) = frame::read(from).await? {
+            if frame.kind == FrameKind::Answer {
+                let (question, body) = frame.split_number()?;
+                if let Some(asker) = self.0.questions.lock().remove(&(number, question)) {
+                    let _ = asker.send(body);
+                }
+                continue;
+            }
             let may =
                 matches!(frame.kind, FrameKind::Drained | FrameKind::LeaseRequest | FrameKind::Presence);
             if !may || frame.body.len() > MESSAGE_BYTES_MAX {

@@ -19,6 +19,8 @@ pub const SILENCE: Duration = Duration::from_secs(1);
 pub enum SubscriptionUpdate {
     Routes(Bytes),
     Lease(Bytes),
+    /// A request, with the number for [`SubscriptionWriter::answer`].
+    Question(u64, Bytes),
 }
 
 pub struct SubscriptionReader {
@@ -71,6 +73,9 @@ impl SubscriptionReader {
         match frame.kind {
             FrameKind::Routes => Ok(SubscriptionUpdate::Routes(frame.body)),
             FrameKind::Lease => Ok(SubscriptionUpdate::Lease(frame.body)),
+            FrameKind::Question => {
+                frame.split_number().map(|(number, body)| SubscriptionUpdate::Question(number, body))
+            }
             _ => Err(PeersError::BadFrame("unexpected message type on a subscription")),
         }
     }
@@ -89,6 +94,10 @@ impl SubscriptionWriter {
 
     pub async fn request_lease(&mut self, body: Bytes) -> Result<(), PeersError> {
         self.send_frame(Frame { kind: FrameKind::LeaseRequest, body }).await
+    }
+
+    pub async fn answer(&mut self, question: u64, body: &[u8]) -> Result<(), PeersError> {
+        self.send_frame(Frame::numbered(FrameKind::Answer, question, body)).await
     }
 
     async fn send_frame(&mut self, frame: Frame) -> Result<(), PeersError> {

@@ -53,6 +53,8 @@ pub struct PeersConfig {
 pub struct IncomingMessage {
     /// The sender, according to its certificate.
     pub from: NodeId,
+    /// Tells a proxy from a member of the same name.
+    pub principal: Principal,
     pub kind: FrameKind,
     pub body: Bytes,
     /// The channel for the response, if the message is a request.
@@ -287,8 +289,8 @@ async fn serve(
     permit: &ConnectionPermit,
 ) -> Result<(), PeersError> {
     use FrameKind::{
-        Answer, Call, Drained, Lease, LeaseRequest, Presence, Raft, Relay, Renewal, Report, Request, Routes,
-        Verifier, Wal, Watch,
+        Answer, Call, Drained, Lease, LeaseRequest, Presence, Question, Raft, Relay, Renewal, Report,
+        Request, Routes, Verifier, Wal, Watch,
     };
     tune(&socket);
     let peer = socket.peer_addr().map(|a| a.to_string()).unwrap_or_default();
@@ -319,7 +321,7 @@ async fn serve(
                 };
                 return inbound.relay_queue.try_send(request).map_err(|why| unreachable_at(&peer, why));
             }
-            (_, Routes | Drained | LeaseRequest | Lease | Presence | Answer) => {
+            (_, Routes | Drained | LeaseRequest | Lease | Presence | Question | Answer) => {
                 return Err(PeersError::BadFrame("unsolicited message"));
             }
             (Principal::Proxy(_), Raft | Report | Request | Wal | Call | Renewal) => {
@@ -331,10 +333,16 @@ async fn serve(
             (Principal::Node(node), Raft | Report | Request | Wal | Call) => node.clone(),
         };
         if frame.kind.is_request() {
-            answer(&mut stream, &from, frame, &inbound.tx).await?;
+            answer(&mut stream, &who, frame, &inbound.tx).await?;
             continue;
         }
-        let incoming = IncomingMessage { from, kind: frame.kind, body: frame.body, answer: None };
+        let incoming = IncomingMessage {
+            from,
+            principal: who.clone(),
+            kind: frame.kind,
+            body: frame.body,
+            answer: None,
+        };
         if inbound.tx.send(incoming).await.is_err() {
             return Ok(());
         }
@@ -344,13 +352,19 @@ async fn serve(
 
 async fn answer(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    from: &NodeId,
+    who: &Principal,
     frame: Frame,
     tx: &mpsc::Sender<IncomingMessage>,
 ) -> Result<(), PeersError> {
+    let (Principal::Node(from) | Principal::Proxy(from)) = who;
     let (reply, wait) = oneshot::channel();
-    let incoming =
-        IncomingMessage { from: from.clone(), kind: frame.kind, body: frame.body, answer: Some(reply) };
+    let incoming = IncomingMessage {
+        from: from.clone(),
+        principal: who.clone(),
+        kind: frame.kind,
+        body: frame.body,
+        answer: Some(reply),
+    };
     let hung_up = || unreachable_at(from.as_str(), "requests are not being served");
     tx.send(incoming).await.map_err(|_| hung_up())?;
     let limit = if matches!(frame.kind, FrameKind::Call) { CALL_LIMIT_MAX } else { ANSWER_LIMIT };

@@ -54,7 +54,10 @@ pub(crate) async fn serve(
     let limit = reactor.config.timeouts.client_login;
     let result = timeout(limit, enter(reactor, login, &mut socket, startup, origin)).await;
     match login.outcome(result, startup, origin) {
-        Ok((role, _guard, interrupt)) => session::run(reactor, &mut socket, role, &interrupt).await,
+        Ok((role, guard, interrupt)) => {
+            let disconnect = reactor.consoles.borrow()[&guard.1].disconnect.clone();
+            session::run(reactor, &mut socket, role, &interrupt, &disconnect).await;
+        }
         Err(error) => drop(timeout(crate::client::CLOSE_TIMEOUT, socket.write_all(&error)).await),
     }
 }
@@ -93,7 +96,13 @@ fn list(
         .ok_or_else(|| LoginError::new("53300", "sorry, too many clients already"))?;
     let interrupt = Interrupt::default();
     let info = ClientInfo::new(pid, origin, application, reactor.pooler.now.get());
-    let console = ConsoleEntry { user: user.to_string(), info, secret, interrupt: interrupt.clone() };
+    let console = ConsoleEntry {
+        user: user.to_string(),
+        info,
+        secret,
+        interrupt: interrupt.clone(),
+        disconnect: Rc::default(),
+    };
     reactor.consoles.borrow_mut().insert(pid, console);
     Ok((ConsoleGuard(reactor.clone(), pid), secret, interrupt))
 }
@@ -125,7 +134,7 @@ async fn enter(
                 .await?
                 .without_server()?;
         }
-        auth::authenticate(&reactor.frontend.auth, socket, request).await?;
+        auth::authenticate(&reactor.frontend.auth, socket, request, None).await?;
         role_of(reactor, &user)?
     };
     tracing::info!(from = %origin.host_label(), user, may = ?role, "console connection authorized");

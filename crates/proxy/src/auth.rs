@@ -6,6 +6,7 @@
 
 mod auth_query;
 pub(crate) mod cluster_hba;
+pub(crate) mod cluster_role;
 pub(crate) mod delegated;
 mod password;
 pub(crate) mod recheck;
@@ -154,15 +155,22 @@ pub async fn check_cluster_hba(
 }
 
 /// Authenticates a client, and returns the credential with which the proxy can log in to a server as that
-/// user.
+/// user. `rule_method` is the method of the cluster's rule, if one was applied.
 pub async fn authenticate(
     auth: &Authenticator,
     socket: &mut BufferedSocket,
     request: AuthRequest<'_>,
+    rule_method: Option<AuthMethod>,
 ) -> Result<Option<ServerCredential>, LoginError> {
     let secrets = auth.secrets.borrow().clone();
     let method = check_own_rules(&secrets, request).await?;
     if matches!(method, AuthMethod::Scram | AuthMethod::Md5 | AuthMethod::Password) {
+        if let SecretSource::Cluster(verifiers) = &secrets.source
+            && auth.uses_cluster_verifier(request.user)
+        {
+            let role = cluster_role::look_up(auth, verifiers, request.user).await?;
+            return cluster_role::by_password(auth, socket, request, &role, method, rule_method).await;
+        }
         return by_secret(auth, &secrets, socket, request, method).await;
     }
     if auth.config.auth.known_users_only && !secrets.common.names.contains(request.user) {
@@ -251,20 +259,31 @@ async fn by_secret(
     method: AuthMethod,
 ) -> Result<Option<ServerCredential>, LoginError> {
     let secret = find(auth, secrets, request).await?.flatten();
-    let proven = match method {
-        AuthMethod::Password => password(socket, secret.as_ref(), request.user).await,
-        AuthMethod::Md5 => match secret.as_ref().and_then(|s| s.md5(request.user)) {
-            Some(stored) => md5(socket, &stored, request.user).await.map(|()| None),
-            None => by_scram(secrets, socket, secret.as_ref(), request).await,
-        },
-        _ => by_scram(secrets, socket, secret.as_ref(), request).await,
-    };
+    let proven = exchange(secrets, socket, request, secret.as_ref(), method).await;
     if let (Err(LoginError::Rejected("28P01", _)), SecretSource::Query) = (&proven, &secrets.source) {
         // The cached password may be out of date.
         secrets.common.lookup_cache.forget(request.user);
     }
-    let shown = proven?;
-    Ok(secret.as_ref().and_then(Secret::server_credential).or(shown))
+    proven
+}
+
+/// Asks for the password. Without a `secret`, the exchange looks the same and fails.
+async fn exchange(
+    secrets: &Secrets,
+    socket: &mut BufferedSocket,
+    request: AuthRequest<'_>,
+    secret: Option<&Secret>,
+    method: AuthMethod,
+) -> Result<Option<ServerCredential>, LoginError> {
+    let shown = match method {
+        AuthMethod::Password => password(socket, secret, request.user).await?,
+        AuthMethod::Md5 => match secret.and_then(|s| s.md5(request.user)) {
+            Some(stored) => md5(socket, &stored, request.user).await.map(|()| None)?,
+            None => by_scram(secrets, socket, secret, request).await?,
+        },
+        _ => by_scram(secrets, socket, secret, request).await?,
+    };
+    Ok(secret.and_then(Secret::server_credential).or(shown))
 }
 
 async fn find(
@@ -278,16 +297,8 @@ async fn find(
     match &secrets.source {
         SecretSource::FileOnly => Ok(None),
         SecretSource::Cluster(verifiers) => {
-            let primary = auth.pooler.routing.borrow().primary.clone();
-            if let Some(agent) = primary.and_then(|primary| auth.pooler.dialer.agent_of(&primary)) {
-                Box::pin(verifiers.refresh(request.user, agent)).await;
-            }
-            // Give up just before the login timeout, so that the client gets the specific error.
-            let limit = auth.config.hold.timeout.min(auth.config.timeouts.client_login.mul_f32(0.95));
-            verifiers.wait_for(request.user, limit).await.map(|secret| secret.map(Some)).map_err(|why| {
-                tracing::warn!(%why, "could not fetch the user's password verifier from any agent");
-                LoginError::new("57P03", "could not look up the user in the cluster")
-            })
+            let role = cluster_role::look_up(auth, verifiers, request.user).await?;
+            Ok(if role.can_log_in { cluster_role::verifier(&role).map(Some) } else { None })
         }
         SecretSource::Query => {
             let SharedSecrets { list, lookup_cache, .. } = &secrets.common;

@@ -54,6 +54,8 @@ pub struct ConsoleEntry {
     pub info: Rc<ClientInfo>,
     pub secret: [u8; 4],
     pub interrupt: Interrupt,
+    /// Closes the connection.
+    pub disconnect: Rc<Notify>,
 }
 
 /// The state of one proxy thread: its pools, clients, authenticator and console connections.

@@ -1,5 +1,6 @@
 //! Starts a proxy: loads its identity, opens the listeners and spawns the threads.
 
+mod clients;
 mod cut_off;
 mod presence;
 pub(crate) mod signals;
@@ -85,6 +86,7 @@ async fn serve(config: Arc<Config>) -> Result<(), RunError> {
     metrics::serve(&config, &reactor).await?;
     tokio::task::spawn_local(cut_off::watch(reactor.clone()));
     tokio::task::spawn_local(client_ca::follow(reactor.clone()));
+    tokio::task::spawn_local(clients::answer_questions(reactor.clone()));
     tokio::task::spawn_local(presence::report_status(reactor.clone()));
     tokio::task::spawn_local(signals.handle_signals(reactor.clone()));
     if let Some(identity) = builder.identity.clone() {

@@ -7,6 +7,7 @@ pub(crate) mod known_agents;
 pub(crate) mod lease_gate;
 mod leases;
 pub(crate) mod reachability;
+pub(crate) mod role_lookup;
 pub(crate) mod routing;
 pub(crate) mod staleness;
 pub(crate) mod subscription;

@@ -18,3 +18,13 @@ pub fn attributed(state: &ClusterState, change: Change) -> Change {
         Ok(_) | Err(_) => change,
     }
 }
+
+/// Starts a task that continues if the client disconnects, and whose changes are attributed to the same request.
+pub fn spawn<T: Send + 'static>(
+    task: impl Future<Output = T> + Send + 'static,
+) -> tokio::task::JoinHandle<T> {
+    match REQUESTER.try_with(String::clone) {
+        Ok(requester) => tokio::spawn(REQUESTER.scope(requester, task)),
+        Err(_) => tokio::spawn(task),
+    }
+}

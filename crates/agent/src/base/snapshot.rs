@@ -97,7 +97,7 @@ pub struct SharedSnapshot {
     pub(crate) checkup: Mutex<Option<Box<Checkup>>>,
     /// What those checks have read of this host's certificates.
     pub(crate) expiries: Mutex<Vec<FileExpiry>>,
-    subscribers: OnceLock<Subscribers>,
+    pub(crate) subscribers: OnceLock<Subscribers>,
     observed: RwLock<Option<(FleetObservation, Ages, Instant)>>,
 }
 

@@ -12,7 +12,7 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::storage;
+use super::{clients, storage};
 use crate::backups::{self, service::BackupService};
 use crate::base::clock::SUBMIT_LIMIT;
 use crate::base::context::AgentContext;
@@ -143,11 +143,9 @@ impl Dispatcher {
                 self.detached(self.standby.clone().answer(from.clone(), asked.clone())).await
             }
             PeerCall::LogicalSlots => {
-                // This reads and writes files, so it must not run on the heartbeat thread.
                 let local = local.clone();
-                let slots = runtime.spawn(async move { local.slot_copies.logical_slots().await }).await;
-                let slots = slots.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
-                to_answer(slots)
+                let slots = async move { local.slot_copies.logical_slots().await.map_err(|e| e.to_string()) };
+                self.detached(async { to_answer(slots.await?) }).await
             }
             PeerCall::FailoverSlots => {
                 local.failover_slots.failover_slots().await.map(Value::from).map_err(|e| e.to_string())
@@ -160,6 +158,9 @@ impl Dispatcher {
             }
             PeerCall::Backup(asked) => backups::calls::answer(self.backups.clone(), asked.clone()).await,
             PeerCall::Cutover(asked) => cutovers::calls::answer(self.cutovers.clone(), asked.clone()).await,
+            PeerCall::Clients(asked) => {
+                self.detached(clients::answer(self.context.clone(), asked.clone())).await
+            }
             PeerCall::Settings(settings) => self.validate_settings(settings).await,
             PeerCall::Follow { founder } => force_new_store::agree(founder).map(|()| Value::from(true)),
         }

@@ -4,28 +4,39 @@ use api::hba::{HbaCondition, HbaRequest, HbaRules};
 use bytes::Bytes;
 use cluster::ClusterState;
 use host_config::HostConfig;
+use peers::Principal;
 use postgres::quote::literal;
 use postgres::sql::SqlConnection;
 
+use super::{relay, verifier};
 use crate::base::paths;
 
-pub(crate) async fn answer(config: &HostConfig, state: &ClusterState, request: &HbaRequest) -> Bytes {
-    let is_delayed = state.members.get(&config.name).is_some_and(|member| member.tags.delay_s > 0);
+pub(crate) async fn answer(
+    config: &HostConfig,
+    state: &ClusterState,
+    from: &Principal,
+    request: &HbaRequest,
+) -> Bytes {
     let json = match request {
         HbaRequest::Rules => {
             let rules = || HbaRules::new(state.settings_since, &state.settings.hba, &state.settings.ident);
             serde_json::to_vec(&state.exists().then(rules))
         }
-        // A delayed standby does not evaluate conditions, because its role memberships could be out of date.
-        HbaRequest::Evaluate(_) if is_delayed => serde_json::to_vec(&None::<Vec<bool>>),
-        HbaRequest::Evaluate(conditions) => serde_json::to_vec(&evaluate(config, conditions).await),
+        HbaRequest::Evaluate(conditions) => serde_json::to_vec(&evaluate(config, state, conditions).await),
+        HbaRequest::Role(name) => {
+            serde_json::to_vec(&verifier::look_up(config, state, name, relay::is_trusted(state, from)).await)
+        }
     };
     json.unwrap_or_default().into()
 }
 
 /// Evaluates `conditions` on the local server. Returns `None` if this host has no server that answers.
-async fn evaluate(config: &HostConfig, conditions: &[HbaCondition]) -> Option<Vec<bool>> {
-    let port = config.postgres.as_ref()?.port;
+async fn evaluate(
+    config: &HostConfig,
+    state: &ClusterState,
+    conditions: &[HbaCondition],
+) -> Option<Vec<bool>> {
+    let port = verifier::current_server(config, state)?;
     let sql = SqlConnection::connect(&paths::server_dir(config).ok()?, port).await.ok()?;
     let all: Vec<String> = conditions.iter().map(expression).collect();
     let query = format!("SELECT array_to_string(ARRAY[{}]::boolean[], '')", all.join(", "));
@@ -50,5 +61,41 @@ fn expression(condition: &HbaCondition) -> String {
             literal(name),
             literal(pattern)
         ),
+        HbaCondition::Mapping { system, role, is_role_quoted, name, user } => {
+            let (system_matches, expanded_role) = match_system_name(system, role, name);
+            let is_user = format!("{expanded_role} = {}", literal(user));
+            let since_16 = match role.split_at_checked(1) {
+                Some(("/", pattern)) => {
+                    expression(&HbaCondition::Pattern { name: user.clone(), pattern: pattern.into() })
+                }
+                _ if *is_role_quoted => is_user.clone(),
+                Some(("+", group)) => {
+                    expression(&HbaCondition::Member { user: user.clone(), role: group.into() })
+                }
+                _ if role == "all" => "true".into(),
+                _ => is_user.clone(),
+            };
+            format!(
+                "({system_matches} AND CASE WHEN current_setting('server_version_num')::int >= 160000 \
+                 THEN {since_16} ELSE {is_user} END) IS TRUE"
+            )
+        }
+    }
+}
+
+/// The expressions for whether `name` matches the field `system`, and for `role` with its `\1` replaced.
+fn match_system_name(system: &str, role: &str, name: &str) -> (String, String) {
+    let Some(pattern) = system.strip_prefix('/') else {
+        return ((system == name).to_string(), literal(role));
+    };
+    // Without any group, the function would return the whole match.
+    let groups =
+        format!("regexp_match({} COLLATE \"C\", {})", literal(name), literal(&format!("{pattern}()")));
+    match role.split_once("\\1") {
+        Some((before, after)) => (
+            format!("cardinality({groups}) > 1"),
+            format!("{} || ({groups})[1] || {}", literal(before), literal(after)),
+        ),
+        None => (format!("{groups} IS NOT NULL"), literal(role)),
     }
 }

@@ -69,8 +69,10 @@ pub(crate) async fn serve_peers(
             }
             MessageKind::Verifier => reply(message.answer, async move {
                 match api::hba::HbaRequest::from_bytes(&body) {
-                    Some(request) => hba::answer(&config, &shared.snapshot().state, &request).await,
-                    None => verifier::answer(&config, &body).await,
+                    Some(request) => {
+                        hba::answer(&config, &shared.state(), &message.principal, &request).await
+                    }
+                    None => verifier::answer(&config, &shared.state(), &body).await,
                 }
             }),
             // The `peers` crate delivers replies to their callers and serves subscribers itself.
@@ -81,6 +83,7 @@ pub(crate) async fn serve_peers(
             | MessageKind::LeaseRequest
             | MessageKind::Lease
             | MessageKind::Relay
+            | MessageKind::Question
             | MessageKind::Presence => {}
         }
     }

@@ -148,7 +148,7 @@ fn route(config: &HostConfig, state: &ClusterState, login: &RelayLogin) -> Resul
     }
 }
 
-fn is_trusted(state: &ClusterState, proxy: &Principal) -> bool {
+pub(super) fn is_trusted(state: &ClusterState, proxy: &Principal) -> bool {
     match proxy {
         Principal::Node(name) => state.members.get(name).is_some_and(|member| member.has_membership()),
         Principal::Proxy(name) => {

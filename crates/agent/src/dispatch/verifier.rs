@@ -1,4 +1,4 @@
-//! Looks up a role's SCRAM verifier for a proxy.
+//! Looks up a role's password for a proxy.
 //!
 //! Standbys answer too, so clients can log in while there is no primary. Tanist's own roles are hidden,
 //! except for link roles, because a standby cluster connects through the proxy.
@@ -6,8 +6,9 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use api::verifier::VerifierLookup;
+use api::verifier::{RoleLogin, VerifierLookup};
 use bytes::Bytes;
+use cluster::ClusterState;
 use host_config::HostConfig;
 use os::sync::Mutex;
 use postgres::quote::literal;
@@ -24,30 +25,58 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(10);
 
 static CONNECTION: Mutex<Weak<SqlConnection>> = Mutex::new(Weak::new());
 
-/// Returns the serialized `VerifierLookup` for the role that `body` names.
-pub async fn answer(config: &HostConfig, body: &[u8]) -> Bytes {
-    let is_visible = |n: &str| !n.starts_with(RESERVED_PREFIX) || postgres::roles::is_link_role(n);
-    let name = std::str::from_utf8(body).ok().filter(|n| n.len() <= NAME_BYTES_MAX && is_visible(n));
-    let known = match (name, &config.postgres) {
-        (None, _) => VerifierLookup::NoVerifier,
-        (Some(_), None) => VerifierLookup::Unavailable,
-        (Some(name), Some(server)) => {
-            query_verifier(config, server.port, name).await.unwrap_or(VerifierLookup::Unavailable)
-        }
+/// Answers a proxy of release 0.2.0 or earlier, which sends only the role's name.
+pub async fn answer(config: &HostConfig, state: &ClusterState, body: &[u8]) -> Bytes {
+    let role = match std::str::from_utf8(body) {
+        Ok(name) => look_up(config, state, name, false).await,
+        Err(_) => Some(RoleLogin::default()),
     };
-    known.to_bytes().into()
+    let answer = match role {
+        Some(RoleLogin { password: Some(verifier), can_log_in: true, .. }) => VerifierLookup::Scram(verifier),
+        Some(_) => VerifierLookup::NoVerifier,
+        None => VerifierLookup::Unavailable,
+    };
+    answer.to_bytes().into()
 }
 
-async fn query_verifier(config: &HostConfig, port: u16, name: &str) -> postgres::Result<VerifierLookup> {
-    let sql = connection(config, port).await?;
+/// The port of the local server, unless it is a delayed standby, which would still know removed roles and passwords.
+pub(super) fn current_server(config: &HostConfig, state: &ClusterState) -> Option<u16> {
+    let is_delayed = state.members.get(&config.name).is_some_and(|member| member.tags.delay_s > 0);
+    if is_delayed && !state.is_led_by(&config.name) {
+        return None;
+    }
+    Some(config.postgres.as_ref()?.port)
+}
+
+/// Returns `None` if this host cannot answer.
+pub(super) async fn look_up(
+    config: &HostConfig,
+    state: &ClusterState,
+    name: &str,
+    is_trusted: bool,
+) -> Option<RoleLogin> {
+    let is_hidden = name.starts_with(RESERVED_PREFIX) && !postgres::roles::is_link_role(name);
+    if is_hidden || name.len() > NAME_BYTES_MAX {
+        return Some(RoleLogin::default());
+    }
+    let sql = connection(config, current_server(config, state)?).await.ok()?;
     let query = format!(
-        "SELECT rolpassword AS verifier FROM pg_authid WHERE rolname = {} AND rolcanlogin \
-         AND rolpassword LIKE 'SCRAM-SHA-256$%' AND (rolvaliduntil IS NULL OR rolvaliduntil > now())",
+        "SELECT CASE WHEN rolvaliduntil IS NULL OR rolvaliduntil > now() THEN rolpassword END AS password, \
+         rolcanlogin, rolconnlimit = 0 AND NOT rolsuper AS is_closed, datname \
+         FROM pg_authid LEFT JOIN pg_database ON datconnlimit = 0 AND NOT rolsuper WHERE rolname = {}",
         literal(name)
     );
-    let rows = sql.rows("read a verifier", &query).await?;
-    let verifier = rows.first().and_then(|row| text(row, "verifier"));
-    Ok(verifier.map_or(VerifierLookup::NoVerifier, |v| VerifierLookup::Scram(v.to_string())))
+    let rows = sql.rows("read a verifier", &query).await.ok()?;
+    let Some(row) = rows.first() else { return Some(RoleLogin::default()) };
+    let password = text(row, "password");
+    let is_md5_withheld = !is_trusted && password.is_some_and(|stored| !stored.starts_with("SCRAM-SHA-256$"));
+    Some(RoleLogin {
+        password: if is_md5_withheld { None } else { password.map(String::from) },
+        is_md5_withheld,
+        can_log_in: text(row, "rolcanlogin") == Some("t"),
+        is_closed: text(row, "is_closed") == Some("t"),
+        closed_databases: rows.iter().filter_map(|row| text(row, "datname")).map(String::from).collect(),
+    })
 }
 
 async fn connection(config: &HostConfig, port: u16) -> postgres::Result<Arc<SqlConnection>> {

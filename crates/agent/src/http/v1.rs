@@ -5,6 +5,7 @@
 
 mod backups;
 mod certificates;
+mod clients;
 mod diagnostics;
 pub(crate) mod drill;
 pub(crate) mod events;
@@ -37,7 +38,7 @@ use axum::http::request::Parts;
 use axum::routing::{MethodFilter, MethodRouter, on};
 
 use self::{
-    backups::*, certificates::*, diagnostics::*, drill::*, events::*, join_tokens::*, members::*,
+    backups::*, certificates::*, clients::*, diagnostics::*, drill::*, events::*, join_tokens::*, members::*,
     new_store::*, operation_list::*, operations::*, rds::*, restore::*, secrets::*, session::*, settings::*,
     site::*, stats::*, status::*, switchover::*, tags::*, tokens::*, upgrade::*,
 };

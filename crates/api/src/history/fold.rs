@@ -141,6 +141,7 @@ impl<'a> Fold<'a> {
             | Reason::Standby(_)
             | Reason::TokenCreated { .. }
             | Reason::TokenRevoked(_)
+            | Reason::ClientsDisconnected { .. }
             | Reason::Invited(_)
             | Reason::Redeemed(_)
             | Reason::Operation(..)

@@ -26,6 +26,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "schedule",
             "upgrade",
             "operation",
+            "clients",
         ],
     ),
     ("Configuration", &["settings", "member", "certs", "token"]),

@@ -9,6 +9,7 @@ mod agent;
 mod app;
 mod backup;
 mod certs;
+mod clients;
 mod cloudwatch;
 mod completions;
 mod demo;
@@ -169,6 +170,8 @@ commands! {
     /// List, follow or cancel switchovers, restarts, rotations and other operations.
     #[command(subcommand)]
     Operation => operation in block_on,
+    /// List or disconnect the clients of all proxies and servers.
+    Clients => clients in block_on,
     /// Create, list or revoke named API tokens.
     #[command(subcommand)]
     Token => token in block_on,

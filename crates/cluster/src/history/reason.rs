@@ -130,6 +130,10 @@ pub enum Reason {
         role: TokenRole,
     },
     TokenRevoked(String),
+    ClientsDisconnected {
+        filter: String,
+        count: u64,
+    },
     /// A join token was issued.
     Invited(NodeId),
     /// A join token was used.
@@ -268,6 +272,7 @@ impl fmt::Display for Reason {
             Self::Standby(event) => event.fmt(f),
             Self::TokenCreated { name, role } => write!(f, "API token {name} created with the role {role}"),
             Self::TokenRevoked(name) => write!(f, "API token {name} revoked"),
+            Self::ClientsDisconnected { filter, count } => write!(f, "{filter}: {count} disconnected"),
             Self::Invited(n) => write!(f, "one-time join token issued for {n}"),
             Self::Redeemed(n) => write!(f, "{n} used its one-time join token"),
             Self::Raised { level } => write!(f, "cluster upgraded to compatibility level {level}"),

@@ -10,6 +10,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::time::timeout;
 use wire::back::{self, Diagnostic, TransactionStatus};
 use wire::frame::{cstr, int16};
@@ -49,6 +50,7 @@ pub async fn run(
     socket: &mut BufferedSocket,
     role: ConsoleRole,
     interrupt: &Interrupt,
+    disconnect: &Notify,
 ) {
     let mut session = ConsoleSession {
         reactor,
@@ -60,7 +62,12 @@ pub async fn run(
         out: Vec::new(),
     };
     while reactor.pooler.global.admin.stop() != ShutdownMode::Now {
-        let Ok((tag, body)) = socket.message(MESSAGE_BYTES_MAX).await else { return };
+        let message = tokio::select! {
+            biased;
+            () = disconnect.notified() => return,
+            message = socket.message(MESSAGE_BYTES_MAX) => message,
+        };
+        let Ok((tag, body)) = message else { return };
         let goes = while_connected(socket, interrupt, session.handle(tag, &body)).await;
         let said = timeout(REPLY_TIMEOUT, socket.write_all(&std::mem::take(&mut session.out))).await;
         if !goes || !matches!(said, Ok(Ok(()))) {

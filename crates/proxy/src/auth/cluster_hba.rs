@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 
-use api::hba::{CommaStyle, DELEGATED_METHODS, HbaRule, HbaRules, fields};
+use api::hba::{DELEGATED_METHODS, HbaRule, HbaRules};
 use tokio::time::{Instant, timeout_at};
 
 use crate::config::hba::matching::{
@@ -16,6 +16,7 @@ use crate::config::types::AuthMethod;
 use crate::net::origin::Origin;
 use crate::topology::hba_source::HbaSource;
 
+mod ident;
 #[cfg(test)]
 mod tests;
 
@@ -36,7 +37,7 @@ pub enum HbaVerdict {
     /// The rules were not applied, and are left to the server.
     Unchecked,
     /// The proxy authenticates the client. `is_named` says whether its certificate had to name the user.
-    Authenticate { is_named: bool },
+    Authenticate { method: AuthMethod, is_named: bool },
     /// The client's certificate has satisfied a `cert` rule.
     Certificate,
     /// A server must check the client's password under this rule.
@@ -44,6 +45,11 @@ pub enum HbaVerdict {
 }
 
 impl HbaVerdict {
+    /// The method of the rule under which the proxy asks for a password.
+    pub fn method(&self) -> Option<AuthMethod> {
+        if let Self::Authenticate { method, .. } = self { Some(*method) } else { None }
+    }
+
     /// The verdict for a client that cannot be checked by logging in to a database under its own name.
     pub fn without_server(self) -> Result<Self, HbaRejection> {
         let Self::Delegate(rule) = self else { return Ok(Self::Unchecked) };
@@ -88,7 +94,7 @@ async fn apply(
     origin: &Origin,
     (database, user): (&str, &str),
 ) -> Result<HbaVerdict, HbaRejection> {
-    if BUILT_IN_ROLES.contains(&user) || user.starts_with(LINK_ROLE_PREFIX) {
+    if is_built_in_role(user) {
         return Ok(HbaVerdict::Unchecked);
     }
     let endpoints = endpoints(origin, own);
@@ -97,11 +103,33 @@ async fn apply(
     let mut rule = find(source, deadline, rules, &client).await?;
     // The proxy's catch-all rule admits clients without TLS, unlike the server's. Match again as if the
     // client used TLS, so that turning TLS off cannot bypass a `hostssl` rule that would refuse it.
-    if rule.is_none() && !client.is_physical && client.endpoints.iter().any(|endpoint| !endpoint.is_tls) {
+    let assumes_tls =
+        rule.is_none() && !client.is_physical && client.endpoints.iter().any(|endpoint| !endpoint.is_tls);
+    if assumes_tls {
         client.endpoints.iter_mut().for_each(|endpoint| endpoint.is_tls = true);
         rule = find(source, deadline, rules, &client).await?;
     }
-    verdict(rule, rules, origin, &client)
+    let names_user = match ident::names_user(rule, rules, origin, user) {
+        Ok(known) => known,
+        Err(mappings) => {
+            let holding = timeout_at(deadline, source.evaluate(mappings)).await;
+            !holding.map_err(|_| unavailable("no server is available"))?.is_empty()
+        }
+    };
+    match verdict(rule, names_user, origin, &client) {
+        // A `hostssl` rule must not make the catch-all any weaker.
+        Ok(HbaVerdict::Authenticate { is_named, .. }) if assumes_tls => {
+            Ok(HbaVerdict::Authenticate { method: AuthMethod::Scram, is_named })
+        }
+        Err((code, why)) if assumes_tls => {
+            Err((code, format!("{why}; a proxy applies this hostssl rule to clients without TLS too")))
+        }
+        outcome => outcome,
+    }
+}
+
+pub fn is_built_in_role(user: &str) -> bool {
+    BUILT_IN_ROLES.contains(&user) || user.starts_with(LINK_ROLE_PREFIX)
 }
 
 fn unavailable(what: &str) -> HbaRejection {
@@ -154,13 +182,14 @@ fn endpoints(origin: &Origin, own: ClientEndpoint) -> Vec<ClientEndpoint> {
     actual.into_iter().chain(is_also_own.then_some(own)).collect()
 }
 
-fn truncated(name: &str) -> &str {
+/// A name as PostgreSQL keeps it.
+pub fn truncated(name: &str) -> &str {
     (0..=NAME_BYTES_MAX).rev().find_map(|end| name.get(..end)).unwrap_or_default()
 }
 
 fn verdict(
     rule: Option<&HbaRule>,
-    rules: &HbaRules,
+    names_user: bool,
     origin: &Origin,
     client: &HbaClient<'_>,
 ) -> Result<HbaVerdict, HbaRejection> {
@@ -171,15 +200,15 @@ fn verdict(
         // No rule matched, so the built-in catch-all admits the client. With the catch-all disabled, the
         // cluster's last rule would have matched and rejected it.
         None if !client.is_physical && !client.endpoints.is_empty() => {
-            return Ok(HbaVerdict::Authenticate { is_named: false });
+            return Ok(HbaVerdict::Authenticate { method: AuthMethod::Scram, is_named: false });
         }
         None => return refuse(),
     };
     let verdict = match rule.method.parse() {
         Ok(AuthMethod::Reject) => return refuse(),
         Ok(AuthMethod::Cert) => HbaVerdict::Certificate,
-        Ok(AuthMethod::Trust | AuthMethod::Scram | AuthMethod::Md5 | AuthMethod::Password) => {
-            HbaVerdict::Authenticate { is_named: rule.certificate_names_user() == Some(true) }
+        Ok(method @ (AuthMethod::Trust | AuthMethod::Scram | AuthMethod::Md5 | AuthMethod::Password)) => {
+            HbaVerdict::Authenticate { method, is_named: rule.certificate_names_user() == Some(true) }
         }
         Err(_) if DELEGATED_METHODS.contains(&rule.method.as_str()) => {
             HbaVerdict::Delegate(rule.clone().into())
@@ -188,34 +217,23 @@ fn verdict(
             return Err(unsupported(rule.line, &format!("authentication method \"{}\"", rule.method)));
         }
     };
-    certificate(rule, rules, origin, client.user).map(|()| verdict)
+    certificate(rule, names_user, origin, client.user).map(|()| verdict)
 }
 
 /// Checks the client certificate, if the method `cert` or the option `clientcert` requires one.
-fn certificate(rule: &HbaRule, rules: &HbaRules, origin: &Origin, user: &str) -> Result<(), HbaRejection> {
+fn certificate(rule: &HbaRule, names_user: bool, origin: &Origin, user: &str) -> Result<(), HbaRejection> {
     let Some(must_name_user) = rule.certificate_names_user() else { return Ok(()) };
-    let Some(name) = &origin.certificate else {
+    if origin.certificate.is_none() {
         return Err(("28000", "connection requires a valid client certificate".to_string()));
-    };
+    }
     let compares_name = must_name_user || DELEGATED_METHODS.contains(&rule.method.as_str());
     if compares_name && rule.clientname.as_deref().is_some_and(|field| field != "CN") {
         return Err(unsupported(rule.line, "clientname=DN"));
     }
-    let is_mapped = |map: &String| rules.ident.iter().any(|line| maps(line, map, name, user));
-    let names_user = rule.map.as_ref().map_or(name == user, is_mapped);
     if must_name_user && !names_user {
         return Err(("28000", format!("certificate authentication failed for user \"{user}\"")));
     }
     Ok(())
-}
-
-/// Whether a `pg_ident.conf` line belongs to the given map and maps the certificate's name to the user.
-/// Regular expressions and groups never match.
-fn maps(line: &str, map: &str, name: &str, user: &str) -> bool {
-    let tokens = fields(line, CommaStyle::PostgreSql).unwrap_or_default().concat();
-    let [its_map, system, role] = tokens.as_slice() else { return false };
-    let is_user = role.text == user || !role.quoted && role.text == "all";
-    its_map.text == map && system.text == name && !name.starts_with('/') && is_user
 }
 
 fn unsupported(line: usize, what: &str) -> HbaRejection {

@@ -15,6 +15,8 @@ use tokio::time::{sleep, timeout};
 use wire::back::Authentication;
 
 use super::cluster_hba::{self, HbaVerdict};
+use super::cluster_role;
+use super::secrets::SecretSource;
 use super::{
     AuthRequest, Authenticator, LoginError, PASSWORD_BYTES_MAX, check_own_rules, expect, failed, known_code,
     send,
@@ -73,6 +75,12 @@ pub async fn authenticate(
     };
     match checked.map_err(|_| unchecked("57P03", &why))? {
         Ok(role) => {
+            // A connection limit may have ended the login.
+            if let (None, SecretSource::Cluster(verifiers)) = (role, &secrets.source) {
+                cluster_role::look_up(auth, verifiers, request.user).await?;
+                let dbname = auth.config.database(request.database).dbname(request.database);
+                cluster_role::check_limits(auth, request.user, dbname)?;
+            }
             let keep = |(rule, value)| {
                 Arc::new(RulePassword { rule, value: Some(value).into(), recheck: ().into() })
             };

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::cluster_hba::HbaVerdict;
-use super::password::Secret;
-use super::secrets::{SecretSource, Secrets};
-use super::verifiers::RETRY_INTERVAL;
+use super::secrets::SecretSource;
+use super::verifiers::{RETRY_INTERVAL, VerifierCache};
 use super::{
-    AuthRequest, Authenticator, LoginError, check_cluster_hba, check_own_rules, delegated, failed, find,
+    AuthRequest, Authenticator, LoginError, check_cluster_hba, check_own_rules, cluster_role, delegated,
+    failed,
 };
+use crate::config::types::AuthMethod;
 use crate::server::credential::{RulePassword, SharedCredential};
 
 /// What a client has presented at its login.
@@ -45,20 +46,22 @@ pub async fn check(
             Err(LoginError::new("28000", "pg_hba.conf now requires another authentication method"))
         }
         (Evidence::Local, _) => Ok(()),
-        (Evidence::Password(credential), _) => {
-            refresh_verifier(auth, &secrets, request.user).await;
-            let secret = find(auth, &secrets, request).await?.flatten();
-            match secret.as_ref().and_then(Secret::verifier) {
-                Some(verifier) if credential.fits(verifier) => Ok(()),
-                Some(_) | None => Err(failed(request.user)),
+        (Evidence::Password(credential), verdict) => {
+            let SecretSource::Cluster(verifiers) = &secrets.source else { return Err(failed(request.user)) };
+            refresh_verifier(auth, verifiers, request.user).await;
+            let role = cluster_role::look_up(auth, verifiers, request.user).await?;
+            let is_too_weak = cluster_role::has_md5(&role) && verdict.method() == Some(AuthMethod::Scram);
+            if is_too_weak || !credential.fits(&role) {
+                return Err(failed(request.user));
             }
+            cluster_role::check_login_attribute(&role, request.user)?;
+            cluster_role::check_limits(auth, request.user, dbname)
         }
     }
 }
 
 /// While there is a primary, waits for its verifier. A cached one, or a standby's, could predate the termination.
-async fn refresh_verifier(auth: &Authenticator, secrets: &Secrets, user: &str) {
-    let SecretSource::Cluster(verifiers) = &secrets.source else { return };
+async fn refresh_verifier(auth: &Authenticator, verifiers: &VerifierCache, user: &str) {
     let primary_agent = || auth.pooler.dialer.agent_of(auth.pooler.routing.borrow().primary.as_ref()?);
     let began = Instant::now();
     while let Some(agent) = primary_agent() {

@@ -7,15 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::verifier::VerifierLookup;
+use api::verifier::RoleLogin;
 use os::sync::Mutex;
 use peers::VerifierConnection;
 use tokio::time::timeout;
-use wire::scram::Verifier;
 
-use super::password::Secret;
 use crate::base::hedged::first_success;
 use crate::topology::known_agents::KnownAgents;
+use crate::topology::role_lookup;
 
 /// How long a fetched verifier is cached.
 pub const CACHE_TTL: Duration = Duration::from_secs(5);
@@ -33,7 +32,7 @@ const PRIMARY_WAIT: Duration = Duration::from_millis(500);
 const PRIMARY_LIMIT: Duration = Duration::from_secs(2);
 
 /// Each user's verifier, and when its request began.
-type Answers = BTreeMap<String, (Instant, Option<Secret>)>;
+type Answers = BTreeMap<String, (Instant, RoleLogin)>;
 
 #[derive(Clone)]
 pub struct VerifierCache {
@@ -72,13 +71,9 @@ impl VerifierCache {
             // usable.
             let request = tokio::spawn(async move {
                 let asked = Instant::now();
-                let answer =
-                    timeout(PRIMARY_LIMIT, connection.ask(&cache.identity, &agent, user.clone().into()))
-                        .await;
-                if let Ok(Ok(answer)) = answer
-                    && let Ok(secret) = parse(&agent, &answer)
-                {
-                    cache.keep(&user, asked, secret);
+                let lookup = role_lookup::on(&mut connection, &cache.identity, &agent, &user);
+                if let Ok(Ok(role)) = timeout(PRIMARY_LIMIT, lookup).await {
+                    cache.keep(&user, asked, role);
                 }
             });
             let _ = request.await;
@@ -90,33 +85,38 @@ impl VerifierCache {
         self.cached.lock().get(user).is_some_and(|(asked, _)| *asked >= time)
     }
 
-    /// The user's verifier; `None` if the user cannot log in with SCRAM. Fails if no agent answers.
-    pub async fn get(&self, user: &str) -> Result<Option<Secret>, String> {
-        if let Some((at, secret)) = self.cached.lock().get(user)
+    /// The last answer about a user, however old.
+    pub fn last(&self, user: &str) -> Option<RoleLogin> {
+        self.cached.lock().get(user).map(|(_, role)| role.clone())
+    }
+
+    /// Fails if no agent answers.
+    pub async fn get(&self, user: &str) -> Result<RoleLogin, String> {
+        if let Some((at, role)) = self.cached.lock().get(user)
             && at.elapsed() < CACHE_TTL
         {
-            return Ok(secret.clone());
+            return Ok(role.clone());
         }
         let requests = self
             .agents
             .all()
             .into_iter()
-            .map(|agent| fetch_verifier(self.identity.clone(), agent, user.to_string()))
+            .map(|agent| role_lookup::once(self.identity.clone(), agent, user.to_string()))
             .collect();
         let asked = Instant::now();
         let answer = first_success(requests).await;
-        let secret = answer.map_err(|why| why.unwrap_or_else(|| "no agent is configured".to_string()))?;
-        self.keep(user, asked, secret.clone());
-        Ok(secret)
+        let role = answer.map_err(|why| why.unwrap_or_else(|| "no agent is configured".to_string()))?;
+        self.keep(user, asked, role.clone());
+        Ok(role)
     }
 
     /// Like `get`, but retries until the timeout `limit`, so that a login can wait out a failover. At most
     /// `HELD_MAX` logins wait, because each holds an unauthenticated socket. On failure, returns the first
     /// attempt's error.
-    pub async fn wait_for(&self, user: &str, limit: Duration) -> Result<Option<Secret>, String> {
+    pub async fn wait_for(&self, user: &str, limit: Duration) -> Result<RoleLogin, String> {
         let until = tokio::time::Instant::now() + limit;
         let why = match self.get(user).await {
-            Ok(secret) => return Ok(secret),
+            Ok(role) => return Ok(role),
             Err(why) => why,
         };
         if Arc::strong_count(&self.turn) > HELD_MAX {
@@ -125,8 +125,8 @@ impl VerifierCache {
         let again = async {
             let _turn = self.turn.clone().lock_owned().await;
             loop {
-                if let Ok(secret) = self.get(user).await {
-                    return secret;
+                if let Ok(role) = self.get(user).await {
+                    return role;
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
@@ -134,33 +134,13 @@ impl VerifierCache {
         tokio::time::timeout_at(until, again).await.map_err(|_| why)
     }
 
-    fn keep(&self, user: &str, asked: Instant, secret: Option<Secret>) {
+    fn keep(&self, user: &str, asked: Instant, role: RoleLogin) {
         let mut cached = self.cached.lock();
         if cached.len() >= USERS_MAX {
             cached.clear();
         }
         if cached.get(user).is_none_or(|(other, _)| *other < asked) {
-            cached.insert(user.to_string(), (asked, secret));
-        }
-    }
-}
-
-/// The verifier of a user, as one agent knows it; `None` if there is none.
-async fn fetch_verifier(
-    identity: peers::Identity,
-    agent: String,
-    user: String,
-) -> Result<Option<Secret>, String> {
-    let answer = peers::ask_verifier(&identity, &agent, user.into()).await.map_err(|e| e.to_string())?;
-    parse(&agent, &answer)
-}
-
-fn parse(agent: &str, answer: &[u8]) -> Result<Option<Secret>, String> {
-    match VerifierLookup::from_bytes(answer) {
-        Some(VerifierLookup::Scram(text)) => Ok(Verifier::parse(&text).ok().map(Secret::Scram)),
-        Some(VerifierLookup::NoVerifier) => Ok(None),
-        Some(VerifierLookup::Unavailable) | None => {
-            Err(format!("the agent at {agent} could not query a PostgreSQL server"))
+            cached.insert(user.to_string(), (asked, role));
         }
     }
 }

@@ -135,6 +135,19 @@ impl ClientInfo {
         self.addresses.0.map_or("[local]".to_string(), |address| address.to_string())
     }
 
+    /// The state in the terms of `pg_stat_activity`, or `waiting`.
+    pub fn activity(&self) -> &'static str {
+        if self.waits.get().is_some() {
+            "waiting"
+        } else if self.busy_since.get().is_some() || self.replication.get() != Replication::Off {
+            "active"
+        } else if self.open_since.get().is_some() {
+            "idle in transaction"
+        } else {
+            "idle"
+        }
+    }
+
     /// The `state` column of SHOW CLIENTS.
     #[must_use]
     pub fn state(&self) -> &'static str {

@@ -19,7 +19,7 @@ use super::task::ClientTask;
 use super::{CLOSE_TIMEOUT, Client, startup_params};
 use crate::auth::cluster_hba::HbaVerdict;
 use crate::auth::recheck::Evidence;
-use crate::auth::{self, AuthRequest, LoginError, delegated, known_code};
+use crate::auth::{self, AuthRequest, LoginError, cluster_role, delegated, known_code};
 use crate::base::control::ClientControl;
 use crate::base::stats::{TICK, count};
 use crate::config::settings::ClientTls;
@@ -90,7 +90,10 @@ impl Login<'_> {
         origin: &Origin,
     ) -> Result<(Rc<Pool>, Session, ClientHandles, Rc<Admission>, ClientSlot), LoginError> {
         let version = self.begin(socket, startup).await?;
-        let (user, database) = names(startup)?;
+        let (mut user, database) = names(startup)?;
+        if self.ctx.auth.uses_cluster_verifier(&user) {
+            user.truncate(auth::cluster_hba::truncated(&user).len());
+        }
         self.ctx.has_slot(false)?;
         let mut settings = settings(startup)?;
         let asked = startup_params::take(&mut settings)?;
@@ -162,6 +165,7 @@ impl Login<'_> {
         let dbname = self.ctx.config.database(database).dbname(database);
         let mut verdict = auth::check_cluster_hba(auth, request.origin, dbname, &user).await?;
         let is_forced = forced.is_some() || user != request.user;
+        let rule_method = if is_forced { None } else { verdict.method() };
         if request.origin.is_physical || is_forced {
             verdict = verdict.without_server()?;
         }
@@ -169,14 +173,17 @@ impl Login<'_> {
         let checked = Box::pin(delegated::authenticate(auth, socket, request, &verdict)).await?;
         let credential = match checked {
             Some(_) => None,
-            None => auth::authenticate(auth, socket, request).await?,
+            None => auth::authenticate(auth, socket, request, rule_method).await?,
         };
+        if credential.is_some() && !request.origin.is_physical && !is_forced {
+            cluster_role::check_limits(auth, &user, dbname)?;
+        }
         self.ctx.check_admission(database, &user, false)?;
         let pool = self.ctx.pooler.pool(&PoolKey { database: database.to_string(), user, target });
         let verification = match verdict {
             _ if !auth.uses_cluster_verifier(request.user) => Verification::None,
-            HbaVerdict::Authenticate { is_named: true } => Verification::Certificate,
-            HbaVerdict::Authenticate { is_named: false } => Verification::Rules,
+            HbaVerdict::Authenticate { is_named: true, .. } => Verification::Certificate,
+            HbaVerdict::Authenticate { is_named: false, .. } => Verification::Rules,
             _ => Verification::Verifier,
         };
         let admission = match checked {
@@ -218,6 +225,9 @@ impl Login<'_> {
         let method = match &admission.evidence {
             Evidence::Directory(password) => password.rule.method.to_string(),
             Evidence::Certificate => "cert".to_string(),
+            Evidence::Password(secret) if matches!(**secret, credential::ServerCredential::Md5(_)) => {
+                "md5".to_string()
+            }
             Evidence::Local | Evidence::Password(_) => self.ctx.auth.method_for(request).to_string(),
         };
         let (AuthRequest { user, database, origin, .. }, application) = (request, &info.application_name);

@@ -9,6 +9,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
 
+mod client_checks;
 mod host;
 pub mod verify;
 mod version1;
@@ -44,14 +45,13 @@ pub fn in_file(path: &Path, why: &dyn Display) -> String {
     format!("'{}': {why}", path.display())
 }
 
-/// The common name; `None` if there is none, or several, or one that would be cut short at a zero byte.
+/// The first common name, as in PostgreSQL; empty if there is none that is text. `None` if it contains a zero byte.
 #[must_use]
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let mut names = parsed.subject().iter_common_name();
-    let name = names.next()?.as_str().ok()?;
-    let is_plain = names.next().is_none() && !name.is_empty() && !name.contains('\0');
-    is_plain.then(|| name.to_string())
+    let first = parsed.subject().iter_common_name().next();
+    let name = first.and_then(|name| name.as_str().ok()).unwrap_or_default();
+    if name.contains('\0') { None } else { Some(name.to_string()) }
 }
 
 /// The `tls-server-end-point` channel binding data (RFC 5929): the certificate hashed with its signature's

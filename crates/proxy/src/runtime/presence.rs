@@ -38,6 +38,7 @@ pub async fn report_status(reactor: Rc<Reactor>) {
     tokio::task::spawn_local(subscriber.hba().clone().follow());
     let mut looks = interval(CHECK_INTERVAL);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let started_ms = Some(api::times::now_ms());
     let mut held = false;
     let mut expiries = Vec::new();
     for look in 0u32.. {
@@ -53,6 +54,7 @@ pub async fn report_status(reactor: Rc<Reactor>) {
             subscriber.set_presence(&ProxyStatus {
                 expiries: expiries.clone(),
                 agents_outdated,
+                started_ms,
                 ..presence(&reactor).await
             });
         }

@@ -4,6 +4,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 use api::hba::HbaRule;
+use api::verifier::RoleLogin;
 use cluster::Time;
 use route::login::{PoolLogin, RoleProof};
 use wire::scram::client::Credential;
@@ -57,11 +58,13 @@ impl RulePassword {
 
 impl ServerCredential {
     #[must_use]
-    pub fn fits(&self, verifier: &Verifier) -> bool {
-        match self {
-            Self::Password(password) => verifier.matches_password(&prepared(password)),
-            Self::Keys(keys) => verifier.fits(keys),
-            Self::Md5(_) => false,
+    pub fn fits(&self, role: &RoleLogin) -> bool {
+        let Some(stored) = &role.password else { return false };
+        match (self, Verifier::parse(stored)) {
+            (Self::Password(password), Ok(verifier)) => verifier.matches_password(&prepared(password)),
+            (Self::Keys(keys), Ok(verifier)) => verifier.fits(keys),
+            (Self::Md5(hash), _) => hash == stored,
+            (_, Err(_)) => false,
         }
     }
 

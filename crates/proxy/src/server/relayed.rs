@@ -67,10 +67,20 @@ pub async fn log_in(
             }
         };
         let Some(next) = refusal(&error).and_then(|refusal| known.next_route(route, refusal)) else {
-            return Err(error);
+            return Err(name_own_rule(request, error));
         };
         (route, earlier) = (next, Some(error));
     }
+}
+
+/// Without this note, a client would take the refusal of the proxy's connection for a refusal of its own.
+fn name_own_rule(request: &LoginRequest<'_>, mut error: ConnectError) -> ConnectError {
+    let is_about_rule =
+        ["pg_hba.conf", "client certificate"].iter().any(|words| error.message.contains(words));
+    if is_about_rule && request.dialer.config.cluster.is_some() && !error.message.contains("TAN08") {
+        error.message += " (TAN0853: this concerns the proxy's own connection to the server)";
+    }
+    error
 }
 
 /// `earlier` is the error of the previous route of this login.

@@ -1,15 +1,15 @@
 //! Verifies that a server login has reached the role that the clients authenticated as, and not another that has
 //! since taken its name.
 
-use api::verifier::VerifierLookup;
+use api::verifier::RoleLogin;
 use cluster::Time;
 use route::login::RoleVerdict;
-use wire::scram::Verifier;
 
 use super::credential::now;
 use super::login::LoginRequest;
 use super::relayed::RETRY_IN_POOL;
 use super::{ConnectError, ServerConnection};
+use crate::topology::role_lookup;
 
 /// Returns the OID of the session's role.
 pub const ROLE: &str = "SELECT usesysid FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid())";
@@ -27,8 +27,7 @@ pub async fn check(
     };
     let mut verdict = request.credential.lock().reached(oid, server.route, begun, now());
     if let RoleVerdict::Verify(secret) = &verdict {
-        let fits =
-            current_verifier(request, &server.address).await?.is_some_and(|current| secret.fits(&current));
+        let fits = secret.fits(&current_role(request, &server.address).await?);
         verdict = request.credential.lock().verified(oid, fits, begun, now());
     }
     match verdict {
@@ -52,21 +51,10 @@ pub fn replaced(user: &str) -> ConnectError {
     ConnectError::fatal("28P01", message)
 }
 
-/// The user's verifier on the server at `address`. A cached one could predate the login.
-async fn current_verifier(
-    request: &LoginRequest<'_>,
-    address: &str,
-) -> Result<Option<Verifier>, ConnectError> {
-    let lookup = async {
-        let (identity, agent) = request.dialer.identity.as_ref().zip(request.dialer.agent_of(address))?;
-        let answer = peers::ask_verifier(identity, &agent, request.user.to_string().into()).await.ok()?;
-        VerifierLookup::from_bytes(&answer)
-    };
-    match Box::pin(lookup).await {
-        Some(VerifierLookup::Scram(text)) => Ok(Verifier::parse(&text).ok()),
-        Some(VerifierLookup::NoVerifier) => Ok(None),
-        Some(VerifierLookup::Unavailable) | None => {
-            Err(ConnectError::transient(RETRY_IN_POOL, "the server's agent could not look up the user"))
-        }
-    }
+/// The user's role on the server at `address`. A cached one could predate the login.
+async fn current_role(request: &LoginRequest<'_>, address: &str) -> Result<RoleLogin, ConnectError> {
+    let unknown = || ConnectError::transient(RETRY_IN_POOL, "the server's agent could not look up the user");
+    let identity = request.dialer.identity.clone().ok_or_else(unknown)?;
+    let agent = request.dialer.agent_of(address).ok_or_else(unknown)?;
+    Box::pin(role_lookup::once(identity, agent, request.user.to_string())).await.map_err(|_| unknown())
 }

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::hba::{HbaCondition, HbaRequest, HbaRules};
+use api::verifier::VerifierLookup;
+use bytes::Bytes;
 use os::sync::Mutex;
 use peers::Identity;
-use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, watch};
 
 use crate::base::hedged::first_success;
@@ -175,7 +176,7 @@ impl HbaSource {
     }
 
     async fn fetch(&self, agent: &str) -> Option<HbaSnapshot> {
-        let rules = call_agent(&self.identity, agent, &HbaRequest::Rules).await?;
+        let rules = HbaRequest::response(&call_agent(&self.identity, agent, &HbaRequest::Rules).await?)?;
         Some(HbaSnapshot { rules, own_address: source_address(agent).await? })
     }
 }
@@ -186,7 +187,11 @@ async fn evaluate_at(
     conditions: BTreeSet<HbaCondition>,
 ) -> Result<BTreeSet<HbaCondition>, ()> {
     let request = HbaRequest::Evaluate(conditions.iter().cloned().collect());
-    let results = call_agent::<Vec<bool>>(&identity, &agent, &request).await;
+    let response = call_agent(&identity, &agent, &request).await.ok_or(())?;
+    if VerifierLookup::from_bytes(&response).is_some() {
+        return mappings_without_server(conditions);
+    }
+    let results = HbaRequest::response::<Vec<bool>>(&response);
     let results = results.filter(|results| results.len() == conditions.len()).ok_or(())?;
     Ok(conditions
         .into_iter()
@@ -195,14 +200,22 @@ async fn evaluate_at(
         .collect())
 }
 
-async fn call_agent<T: DeserializeOwned>(
-    identity: &Identity,
-    agent: &str,
-    request: &HbaRequest,
-) -> Option<T> {
+/// An agent of release 0.2.0 or earlier evaluates no user maps. As in those releases, only the keyword `all` then holds.
+fn mappings_without_server(conditions: BTreeSet<HbaCondition>) -> Result<BTreeSet<HbaCondition>, ()> {
+    let mut holding = BTreeSet::new();
+    for condition in conditions {
+        let HbaCondition::Mapping { system, role, is_role_quoted, .. } = &condition else { return Err(()) };
+        if role == "all" && !is_role_quoted && !system.starts_with('/') {
+            holding.insert(condition);
+        }
+    }
+    Ok(holding)
+}
+
+async fn call_agent(identity: &Identity, agent: &str, request: &HbaRequest) -> Option<Bytes> {
     let response = peers::ask_verifier(identity, agent, request.to_bytes().into()).await;
     let log = |why: &_| tracing::debug!(agent, %why, "could not request the pg_hba.conf rules");
-    HbaRequest::response(&response.inspect_err(log).ok()?)
+    response.inspect_err(log).ok()
 }
 
 /// The local address of the route to `agent`. Connecting a UDP socket sends nothing.

@@ -46,6 +46,26 @@ pub fn last_heard() -> Option<(Term, Duration)> {
     LAST_HEARD.lock().map(|(term, at)| (term, at.elapsed()))
 }
 
+/// The number of the agents' questions that may wait. Further ones get no answer.
+const QUESTIONS_MAX: usize = 16;
+
+/// The number of a question, and the body of its answer.
+type Answer = (u64, Vec<u8>);
+
+/// A request from an agent.
+#[derive(Debug)]
+pub struct Question {
+    pub body: Bytes,
+    number: u64,
+    answers: mpsc::Sender<Answer>,
+}
+
+impl Question {
+    pub fn answer(self, body: Vec<u8>) {
+        let _ = self.answers.try_send((self.number, body));
+    }
+}
+
 /// The subscription to all agents, which ends when this is dropped.
 #[derive(Debug)]
 pub struct TopologySubscriber {
@@ -55,6 +75,7 @@ pub struct TopologySubscriber {
     leases: Arc<Leases>,
     hba: Arc<HbaSource>,
     pub(crate) agents: Arc<KnownAgents>,
+    pub(crate) questions: Mutex<Option<mpsc::Receiver<Question>>>,
     task: JoinHandle<()>,
 }
 
@@ -76,7 +97,9 @@ impl TopologySubscriber {
         let agents = Arc::new(KnownAgents::load(&identity, agents));
         let leases = Arc::<Leases>::default();
         let hba = Arc::new(HbaSource::new(identity.clone()));
+        let (questions, questions_rx) = mpsc::channel(QUESTIONS_MAX);
         let watcher = AgentWatcher {
+            questions,
             leases: leases.clone(),
             hba: hba.clone(),
             merged: merged.clone(),
@@ -100,7 +123,16 @@ impl TopologySubscriber {
         let task = tokio::spawn(async {
             tokio::join!(storing, merger.run(reports_rx));
         });
-        Self { merged, drained, presence, leases, hba, agents, task }
+        Self {
+            merged,
+            drained,
+            presence,
+            leases,
+            hba,
+            agents,
+            questions: Mutex::new(Some(questions_rx)),
+            task,
+        }
     }
 
     /// The merged view. Receivers are notified only of routing changes; ages and lags are updated silently.
@@ -258,6 +290,7 @@ impl ReportMerger {
 /// Maintains the subscription to one agent.
 #[derive(Clone)]
 struct AgentWatcher {
+    questions: mpsc::Sender<Question>,
     leases: Arc<Leases>,
     hba: Arc<HbaSource>,
     merged: watch::Receiver<Arc<MergedRoutes>>,
@@ -272,10 +305,11 @@ impl AgentWatcher {
     async fn keep(self) {
         let mut pause = RECONNECT.0;
         loop {
+            let (answers, answers_rx) = mpsc::channel(QUESTIONS_MAX);
             let ended = match subscribe(&self.identity, &self.address).await {
                 Ok((agent, reader, writer)) => tokio::select! {
-                    ended = self.send_updates(&agent, writer) => ended,
-                    ended = self.receive_reports(&agent, reader, &mut pause) => ended,
+                    ended = self.send_updates(&agent, writer, answers_rx) => ended,
+                    ended = self.receive_reports(&agent, reader, answers, &mut pause) => ended,
                 },
                 Err(why) => Err(why),
             };
@@ -294,11 +328,16 @@ impl AgentWatcher {
         &self,
         agent: &NodeId,
         mut from: SubscriptionReader,
+        answers: mpsc::Sender<Answer>,
         pause: &mut Duration,
     ) -> Result<(), PeersError> {
         loop {
             let body = match from.next().await? {
                 SubscriptionUpdate::Routes(body) => body,
+                SubscriptionUpdate::Question(number, body) => {
+                    let _ = self.questions.try_send(Question { body, number, answers: answers.clone() });
+                    continue;
+                }
                 SubscriptionUpdate::Lease(body) => {
                     self.leases.given(&body);
                     continue;
@@ -316,8 +355,13 @@ impl AgentWatcher {
         }
     }
 
-    /// Sends drain acknowledgments, status reports and, to the primary's agent, lease requests.
-    async fn send_updates(&self, agent: &NodeId, mut to: SubscriptionWriter) -> Result<(), PeersError> {
+    /// Sends drain acknowledgments, status reports, answers and, to the primary's agent, lease requests.
+    async fn send_updates(
+        &self,
+        agent: &NodeId,
+        mut to: SubscriptionWriter,
+        mut answers: mpsc::Receiver<Answer>,
+    ) -> Result<(), PeersError> {
         let (mut drained, mut merged) = (self.drained.clone(), self.merged.clone());
         let (mut wanted, mut presence) = (self.leases.wanted(), self.presence.clone());
         drained.mark_changed();
@@ -337,6 +381,7 @@ impl AgentWatcher {
                     ask_at = Instant::now() + RENEW;
                     to.request_lease(self.leases.next_request()).await?;
                 }
+                Some((question, body)) = answers.recv() => to.answer(question, &body).await?,
                 changed = presence.changed() => {
                     if changed.is_err() { return Ok(()) }
                     let body = presence.borrow_and_update().clone();

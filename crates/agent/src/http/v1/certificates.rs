@@ -10,6 +10,7 @@ use store::SubmitError;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
+use crate::base::requester;
 use crate::http::ApiState;
 use crate::http::idempotent::unchanged;
 use crate::http::reply::{
@@ -33,8 +34,7 @@ pub(crate) async fn rotate_certificates(
 ) -> CommandResult {
     require_membership(&api)?;
     let body = request.body()?;
-    // The task continues if the client disconnects.
-    let task = tokio::spawn(async move {
+    let task = requester::spawn(async move {
         let kind = if body.authority || body.finish {
             OperationKind::CaRotation
         } else {

@@ -8,6 +8,7 @@ use itertools::Itertools;
 use postgres::SuperuserStatus;
 use store::SubmitError;
 
+use crate::base::requester;
 use crate::http::ApiState;
 use crate::http::reply::{
     CommandResult, HttpResult, Request, conflict, done, refuse, require_membership, submit_refusal,
@@ -22,8 +23,7 @@ use crate::secret_rotation::steps::unfinished;
 pub(crate) async fn rotate_secrets(api: ApiState, request: Request<RotateSecretsBody>) -> CommandResult {
     require_membership(&api)?;
     let body = request.body()?;
-    // The task continues if the client disconnects.
-    tokio::spawn(async move { rotate(&api, &body).await }).await.map_err(incomplete)?
+    requester::spawn(async move { rotate(&api, &body).await }).await.map_err(incomplete)?
 }
 
 /// Starts a password rotation, unless one is already running, and waits for the outcome.

@@ -76,6 +76,7 @@ fn mark(reason: &Reason) -> (&'static str, Option<String>) {
         R::SettingsChanged { .. } | R::ReloadAsked | R::TokenCreated { .. } | R::TokenRevoked(_) => {
             ("settings", None)
         }
+        R::ClientsDisconnected { .. } => ("settings", None),
         R::TagsChanged { node, .. } => ("member", Some(node)),
         R::Invited(n) | R::Redeemed(n) => ("member", Some(n)),
         R::Maintenance { node, .. } => ("maintenance", Some(node)),

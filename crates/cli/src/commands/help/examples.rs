@@ -60,6 +60,8 @@ pub const EXAMPLES: &[(&str, &str)] = &[
     ("Remove db3", "tanist member remove db3"),
     ("Renew the certificates of all members", "tanist certs rotate"),
     ("Prepare a standalone proxy", "tanist certs proxy app1 --to /etc/tanist/app1"),
+    ("List the clients of one database", "tanist clients --database shop"),
+    ("End all sessions of a role", "tanist clients disconnect --role contractor"),
     ("Create a token for a scheduled job", "tanist token create cron --role operate --days 90"),
     ("Revoke it", "tanist token revoke cron"),
     ("Take a full backup", "tanist backup now --full"),

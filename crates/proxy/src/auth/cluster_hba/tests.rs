@@ -19,7 +19,7 @@ fn outcome(lines: &str, origin: &Origin, lookups: &ClientLookups) -> String {
     let client =
         HbaClient { endpoints, database: "shop", user: "bob", is_physical: origin.is_physical, origin: None };
     match first_match(&rules.hba, &client, lookups) {
-        Ok(rule) => verdict(rule, &rules, origin, &client)
+        Ok(rule) => verdict(rule, ident::names_user(rule, &rules, origin, "bob").unwrap(), origin, &client)
             .map_or_else(|(_, why)| why, |left| format!("admitted: {left:?}")),
         Err(undecided) => format!("{undecided:?}"),
     }

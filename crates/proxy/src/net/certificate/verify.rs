@@ -16,7 +16,7 @@ use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore};
 
 use super::version1::{self, CertificateUsage};
-use super::{host, in_file, read_chain};
+use super::{client_checks, host, in_file, read_chain};
 
 /// The certificates of a CA file.
 #[derive(Debug)]
@@ -132,6 +132,15 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        let parsed = version1::parse(leaf).ok_or(CertificateError::BadEncoding)?;
+        client_checks::check_purpose(&parsed)?;
+        client_checks::check_issuer_dates(
+            &parsed,
+            intermediates,
+            &self.roots.certificates,
+            now,
+            self.algorithms.all,
+        )?;
         if let Some(authorities) = &self.revocable {
             return authorities.verify(leaf, intermediates, now);
         }

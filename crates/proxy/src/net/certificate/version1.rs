@@ -11,9 +11,9 @@ use x509_parser::extensions::{ParsedExtension, X509Extension};
 use x509_parser::x509::X509Version;
 
 /// The most intermediate certificates that a peer may send.
-const INTERMEDIATES_MAX: usize = 8;
+pub const INTERMEDIATES_MAX: usize = 8;
 
-type Algorithms<'a> = &'a [&'static dyn SignatureVerificationAlgorithm];
+pub type Algorithms<'a> = &'a [&'static dyn SignatureVerificationAlgorithm];
 
 /// What a certificate is used for.
 #[derive(Clone, Copy, Debug)]
@@ -89,7 +89,7 @@ pub fn has_signed(
         && algorithm.verify_signature(&key.subject_public_key.data, message, signature).is_ok()
 }
 
-fn is_signed_by(
+pub fn is_signed_by(
     subject: &X509Certificate<'_>,
     issuer: &X509Certificate<'_>,
     algorithms: Algorithms<'_>,

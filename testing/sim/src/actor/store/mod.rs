@@ -243,7 +243,7 @@ pub fn kind_of(change: &Change) -> &'static str {
         Change::UnscheduleTask { .. } => "unplan",
         Change::RunScheduledTask { .. } => "carry-out",
         Change::CreateToken { .. } | Change::RevokeToken { .. } => "token",
-        Change::Requested { .. } => "requested",
+        Change::Requested { .. } | Change::ClientsDisconnected { .. } => "requested",
         Change::Invite { .. } => "invite",
         Change::Redeem { .. } => "redeem",
         Change::Raise { .. } => "raise",

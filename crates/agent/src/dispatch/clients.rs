@@ -1,0 +1,155 @@
+//! One member's part of `tanist clients`: the sessions of its server, and the proxies that are subscribed to it.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::proxies::ProxyStatus;
+use api::proxies::clients::{ClientFilter, ClientQuestion, ClientSession, ProxyClients, ServerProcess};
+use futures_util::future::join_all;
+use host_config::HostConfig;
+use itertools::Itertools as _;
+use peers::{Principal, Subscriber, Subscribers};
+use postgres::layout::NodeDir;
+use postgres::roles::{AGENT, MONITOR, REPLICATION, REWIND, SUPERUSER, is_link_role};
+use postgres::sql::{SqlConnection, read, text};
+use tokio::time::{Instant, sleep};
+
+use crate::base::context::AgentContext;
+use crate::base::paths;
+use crate::rpc::{CallResult, ClientsCall, ProxyId, to_answer};
+
+/// How long a proxy may take to answer, and a backend to exit. A call between agents has five seconds.
+const WAIT_LIMIT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a proxy that left while it had clients counts as unreachable. Nothing tells whether it still runs.
+const DEPARTED_FOR: Duration = Duration::from_secs(24 * 3600);
+
+pub(crate) type ProxyOutcome = (ProxyId, Result<ProxyClients, String>);
+
+pub(super) async fn answer(context: Arc<AgentContext>, call: ClientsCall) -> CallResult {
+    match call {
+        ClientsCall::Sessions(filter) => to_answer(sessions(&context.config, &filter).await?),
+        ClientsCall::Terminate(pids) => terminate(&context.config, &pids).await,
+        ClientsCall::Proxies { question, answered } => {
+            let subscribers = context.shared.subscribers.get().ok_or("the agent is starting")?;
+            to_answer(ask_proxies(subscribers, &question, &answered).await)
+        }
+    }
+}
+
+async fn connect(config: &HostConfig) -> Result<SqlConnection, String> {
+    let port = config.postgres.as_ref().ok_or("the member has no server")?.port;
+    let dir = paths::server_dir(config).map_err(|why| why.to_string())?;
+    SqlConnection::connect(&dir, port).await.map_err(|why| why.to_string())
+}
+
+async fn sessions(config: &HostConfig, filter: &ClientFilter) -> Result<Vec<ClientSession>, String> {
+    let is_stopped = |dir: NodeDir| matches!(dir.pgdata().join("postmaster.pid").try_exists(), Ok(false));
+    if config.postgres.is_none() || paths::server_dir(config).is_ok_and(is_stopped) {
+        return Ok(Vec::new());
+    }
+    let query = "SELECT pid, usename, datname, host(client_addr), client_port, application_name, state \
+        FROM pg_stat_activity WHERE backend_type IN ('client backend', 'walsender') AND usesysid IS NOT NULL";
+    let rows =
+        connect(config).await?.rows("list the sessions", query).await.map_err(|why| why.to_string())?;
+    let mut sessions = Vec::new();
+    for row in &rows {
+        let column = |name| text(row, name).unwrap_or_default().to_string();
+        let session = ClientSession {
+            role: column("usename"),
+            database: column("datname"),
+            address: read(row, "host")
+                .zip(read(row, "client_port"))
+                .map(|(ip, port)| SocketAddr::new(ip, port)),
+            application: column("application_name"),
+            state: column("state"),
+            backend: read(row, "pid").map(|pid| ServerProcess { server: config.name.to_string(), pid }),
+            ..ClientSession::default()
+        };
+        if !is_internal(&session) && filter.matches(&session.role, &session.database, session.address) {
+            sessions.push(session);
+        }
+    }
+    Ok(sessions)
+}
+
+/// The agent and its backups are the superuser on the Unix socket.
+fn is_internal(ClientSession { role, address, .. }: &ClientSession) -> bool {
+    [AGENT, MONITOR, REPLICATION, REWIND].contains(&role.as_str())
+        || is_link_role(role)
+        || role == SUPERUSER && address.is_none()
+}
+
+async fn terminate(config: &HostConfig, pids: &[u32]) -> CallResult {
+    let sql = connect(config).await?;
+    let query = format!(
+        "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid = ANY ('{{{}}}') \
+         AND backend_type IN ('client backend', 'walsender')",
+        pids.iter().join(",")
+    );
+    let deadline = Instant::now() + WAIT_LIMIT;
+    loop {
+        let running = sql
+            .column_within("terminate sessions", &query, WAIT_LIMIT)
+            .await
+            .map_err(|why| why.to_string())?;
+        let Some(pid) = running.first() else { return to_answer(true) };
+        if Instant::now() >= deadline {
+            return Err(format!("server process {pid} was told to terminate, but has not exited"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn ask_proxies(
+    subscribers: &Subscribers,
+    question: &ClientQuestion,
+    answered: &[ProxyId],
+) -> Vec<ProxyOutcome> {
+    let body = &serde_json::to_vec(question).unwrap_or_default();
+    let present = subscribers.present().borrow().clone();
+    let mut asked = Vec::new();
+    for (number, subscriber) in present {
+        let Some(LastReport { id, .. }) = last_report(&subscriber) else { continue };
+        if !answered.contains(&id) {
+            asked.push(async move { (id.clone(), ask(subscribers, number, &id, body).await) });
+        }
+    }
+    let mut outcomes = join_all(asked).await;
+    for LastReport { id, clients, age } in subscribers.departed().values().filter_map(last_report) {
+        if clients > 0 && age < DEPARTED_FOR {
+            let ago = api::units::span(age.as_secs() * 1000);
+            outcomes.push((id, Err(format!("it is stopped or cut off, and had clients {ago} ago"))));
+        }
+    }
+    outcomes
+}
+
+async fn ask(
+    subscribers: &Subscribers,
+    number: u64,
+    id: &ProxyId,
+    body: &[u8],
+) -> Result<ProxyClients, String> {
+    if id.started_ms.is_none() {
+        return Err("it runs an older version".into());
+    }
+    let answer = subscribers.ask(number, body, WAIT_LIMIT).await.ok_or("it did not answer")?;
+    serde_json::from_slice(&answer).map_err(|_| "its answer is invalid".into())
+}
+
+struct LastReport {
+    id: ProxyId,
+    clients: u64,
+    age: Duration,
+}
+
+/// `None` for a subscriber that is not a proxy, such as `tanist steer`.
+fn last_report(subscriber: &Subscriber) -> Option<LastReport> {
+    let (Principal::Node(name) | Principal::Proxy(name)) = &subscriber.who;
+    let (body, at) = subscriber.presence.as_ref()?;
+    let ProxyStatus { name, listens, started_ms, clients, .. } =
+        ProxyStatus::from_bytes(name.as_str(), body)?;
+    Some(LastReport { id: ProxyId { name, listens, started_ms }, clients, age: at.elapsed() })
+}
