@@ -6,6 +6,7 @@
 mod access;
 pub(crate) mod backoff;
 mod balance;
+mod budget;
 pub(crate) mod context;
 mod database_locks;
 pub(crate) mod gates;
@@ -100,6 +101,8 @@ pub struct Pool {
     pub strict: Cell<bool>,
     /// When the pool last checked whether to give up a connection for another pool.
     pub(crate) yielded: Cell<Instant>,
+    /// The tick in which the pool last had other threads close connections for it.
+    asked_for_room: Cell<Option<Instant>>,
     pub retention: Cell<Retention>,
     pub reserve: Cell<ReservePool>,
     pub timeouts: Cell<Timeouts>,
@@ -139,6 +142,7 @@ impl Pool {
             lock_watch: LockWatch::new(),
             paused: Cell::new(ctx.global.admin.is_paused(&key.database)),
             yielded: Cell::new(Instant::now()),
+            asked_for_room: Cell::default(),
             retention: Cell::new(config.retention(&key.database)),
             reserve: Cell::new(config.reserve(&key.database, &key.user)),
             timeouts: Cell::new(config.timeouts(&key.database, &key.user)),
@@ -249,7 +253,7 @@ impl Pool {
         if self.share.access.claim() {
             return self.check_on(ctx, server);
         }
-        if ctx.must_yield(self) {
+        if ctx.must_yield(self, &server.address) {
             drop(server);
             return ctx.threads.post_others(ctx.index, |ctx| ctx.serve_queues());
         }
@@ -369,6 +373,9 @@ impl Pool {
         };
         // If every server is in backoff, the queue is served again when a backoff ends.
         let Some((address, load)) = least else { return false };
+        if !self.fits_budget(ctx, &address) {
+            return false;
+        }
         let Some(slot) = ctx.take_slot(self) else { return false };
         ctx.loads.record_choice(&load);
         self.open(ctx, &address, PoolSlot::of(self, &address, slot));
@@ -457,6 +464,9 @@ impl Pool {
     pub(crate) fn slot_taken(&self, address: &Rc<str>) {
         self.total.set(self.total.get() + 1);
         self.share.distribution.change(address, 1);
+        if let Some(ctx) = self.context() {
+            ctx.budget(address, |budget| budget.count(1));
+        }
     }
 
     /// Records that a connection was closed or moved to another thread.
@@ -464,6 +474,7 @@ impl Pool {
         self.total.set(self.total.get() - 1);
         self.share.distribution.change(address, -1);
         let Some(ctx) = self.ctx.upgrade() else { return };
+        ctx.budget(address, |budget| budget.count(-1));
         ctx.global.capacity_changed.notify_waiters();
         ctx.serve_queues_soon();
         if let Some(thread) = self.share.next_elsewhere(ctx.index, || self.oldest(&ctx)) {

@@ -13,6 +13,7 @@
 //! | What follows a client between servers | [`prepared`] ([`StatementCache`]), [`settings`], [`read_after`] |
 //! | What a database's functions leave in a session | [`FunctionCache`] |
 //! | How a pool logs in, and which clients may use its connections | [`login`] |
+//! | How the pools share a server's connections | [`budget`] |
 //! | Building blocks | [`sql`] (statement classification), [`Pin`] (why a client keeps its server), [`SendPlan`] |
 //! | Cluster topology | [`routes`] (pushed by agents), [`merge`] (one view of them), [`lease`] (strict reads), [`cut_off`] |
 #![no_std]
@@ -20,6 +21,7 @@
 extern crate alloc;
 
 pub mod backend;
+pub mod budget;
 pub mod cut_off;
 mod expect;
 mod functions;

@@ -113,6 +113,7 @@ impl PoolContext {
             pool.warm_up(self, &mut warm_counts);
         }
         if tidy {
+            self.leave_room();
             self.loads.remove_unused();
             self.servers.borrow_mut().retain(|s| s.strong_count() > 0);
             self.end_period();

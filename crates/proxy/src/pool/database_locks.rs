@@ -105,7 +105,7 @@ impl Pool {
             return;
         }
         // A standby ends the sessions of a dropped database by itself.
-        let Some(server) = self.idle.oldest_on_primary() else { return };
+        let Some(server) = self.idle.oldest_where(|server| !server.backend.on_standby()) else { return };
         for pool in ctx.pools().iter().filter(|pool| pool.idle.has_one_at(&server.address)) {
             pool.lock_watch.polled.set(Instant::now());
         }
@@ -145,10 +145,5 @@ async fn poll(ctx: Rc<PoolContext>, mut server: Box<PooledServer>) {
             pool.close_retired();
         }
     }
-    if owner.has_waiters() || owner.share.waits_since().is_some() || owner.share.access.is_requested() {
-        owner.give_back(server);
-    } else if !owner.paused.get() && !owner.is_unwanted(&server) {
-        // A poll does not count as use: the connection keeps its position and its idle timeout.
-        owner.idle.put_back(vec![server]);
-    }
+    owner.return_after_poll(server);
 }

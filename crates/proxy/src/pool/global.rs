@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
 use os::sync::Mutex;
+use route::budget::ServerBudget;
 use tokio::sync::Notify;
 
 use super::PoolKey;
@@ -26,6 +27,8 @@ pub struct GlobalPools {
     pub held: AtomicUsize,
     /// Failed connections to the primary.
     pub(crate) outage: Mutex<Outage>,
+    /// By server address.
+    pub(super) budgets: Mutex<BTreeMap<String, ServerBudget>>,
     pub admin: AdminState,
     /// Notified when a server connection closes, when a client disconnects, and on every tick.
     pub capacity_changed: Notify,
@@ -63,6 +66,7 @@ impl GlobalPools {
             shares: Mutex::default(),
             held: AtomicUsize::new(0),
             outage: Mutex::default(),
+            budgets: Mutex::default(),
             admin: AdminState::default(),
             capacity_changed: Notify::new(),
             started: Instant::now(),

@@ -76,10 +76,10 @@ impl IdleServers {
         self.remove(|servers| (!servers.is_empty()).then_some(0))
     }
 
-    /// The longest unused connection to a server that is not a standby.
+    /// Takes the least recently used connection that `fits`.
     #[must_use]
-    pub fn oldest_on_primary(&self) -> Option<Box<PooledServer>> {
-        self.remove(|servers| servers.iter().position(|s| !s.backend.on_standby()))
+    pub fn oldest_where(&self, fits: impl Fn(&PooledServer) -> bool) -> Option<Box<PooledServer>> {
+        self.remove(|servers| servers.iter().position(|s| fits(s)))
     }
 
     /// Whether there is a connection to `address`.

@@ -11,6 +11,7 @@ impl Pool {
         let Some(ctx) = self.context() else { return };
         let idle = self.idle.take();
         let routing = ctx.routing.borrow();
+        self.close_reserved(|server| !routing.admits(self.route_request.get(), &server.address));
         let (limit, retention) = (ctx.config.pool.idle_timeout, self.retention.get());
         let kept = idle.into_iter().filter_map(|mut server| {
             if !routing.admits(self.route_request.get(), &server.address) || !server.is_usable() {
@@ -29,9 +30,19 @@ impl Pool {
 
     /// Closes the idle connections for which `is_unwanted` is true.
     pub fn close_unwanted(&self) {
+        self.close_reserved(|server| self.is_unwanted(server));
         let mut idle = self.idle.take();
         idle.extract_if(.., |server| self.is_unwanted(server)).for_each(PooledServer::discard);
         self.idle.put_back(idle);
+    }
+
+    /// A poll does not count as use: the connection keeps its position and its idle timeout.
+    pub(super) fn return_after_poll(self: &Rc<Self>, server: Box<PooledServer>) {
+        if self.has_waiters() || self.share.waits_since().is_some() || self.share.access.is_requested() {
+            self.give_back(server);
+        } else if !self.paused.get() && !self.is_unwanted(&server) {
+            self.idle.put_back(vec![server]);
+        }
     }
 
     /// Whether a connection is to be closed as soon as it is free.

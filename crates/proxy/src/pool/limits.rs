@@ -6,6 +6,7 @@ use super::context::PoolContext;
 use super::global::ConnectionLimit;
 use super::shared::PoolPermit;
 use super::{Pool, PoolKey};
+use crate::server::credential::now;
 
 impl PoolContext {
     /// Takes a slot within the limits of the pool, its database and its user. At a shared limit, an idle
@@ -25,15 +26,16 @@ impl PoolContext {
     }
 
     /// Whether to close a released connection to make room for another pool that shares its connection limit
-    /// and has a client that has waited longer. Checked at most once a tick.
+    /// and has a client that has waited longer, or for the server's budget. Checked at most once a tick.
     #[must_use]
-    pub fn must_yield(&self, pool: &Pool) -> bool {
+    pub fn must_yield(&self, pool: &Pool, address: &str) -> bool {
         if pool.yielded.replace(self.now.get()) == self.now.get() {
             return false;
         }
         let yields =
             |limits: &[ConnectionLimit<'_>]| self.global.must_yield(&pool.share, limits, pool.oldest(self));
         self.within(pool, yields).unwrap_or(false)
+            || self.budget(address, |budget| budget.must_yield(pool.unpinned(), now()))
     }
 
     /// Calls the closure with the connection limits of the pool's database and user; `None` if neither is

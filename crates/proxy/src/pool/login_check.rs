@@ -10,12 +10,13 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use cluster::Time;
+use route::budget::ServerUsage;
 use tokio::time::{timeout, timeout_at};
 
-use super::Pool;
 use super::access::{CatalogSnapshot, SessionFingerprint};
 use super::context::PoolContext;
 use super::pooled::PooledServer;
+use super::{Pool, budget};
 use crate::server::login::{LoginRequest, unreachable_at};
 use crate::server::{ConnectError, QueryError, role};
 
@@ -150,10 +151,12 @@ impl Pool {
         generation: u64,
         begun: Time,
         server: &mut PooledServer,
-    ) -> Result<(), ConnectError> {
-        let answer = timeout(ctx.config.timeouts.server_connect, query(server, CATALOGS)).await;
+    ) -> Result<Option<ServerUsage>, ConnectError> {
+        let text = format!("{CATALOGS}; {}", budget::USAGE);
+        let answer = timeout(ctx.config.timeouts.server_connect, query(server, &text)).await;
         let rows = answer.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        let rows = rows.map_err(|why| unreachable_at(&server.address, &why))?;
+        let mut rows = rows.map_err(|why| unreachable_at(&server.address, &why))?;
+        let usage = rows.as_mut().and_then(|rows| ctx.observe_usage(&server.address, &rows.pop()?.pop()??));
         let oid = rows.as_ref().and_then(|rows| rows.first()?.get(4)?.clone());
         role::check(&login_request(ctx, self), server, begun, oid).await?;
         self.explain_loss(ctx, server).await?;
@@ -164,7 +167,7 @@ impl Pool {
             server.usage_percent = rows.first().map_or(0, |row| usage_percent(row));
             self.record(generation, &server.address, &rows);
         }
-        Ok(())
+        Ok(usage)
     }
 
     /// Handles a server login that failed with a permanent error.

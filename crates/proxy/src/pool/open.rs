@@ -28,7 +28,13 @@ pub async fn open(
     let generation = slot.shared.as_ref().map_or(0, |slot| slot.generation);
     let begun = credential::now();
     let mut server = open_with(ctx, &login_request(ctx, pool), address.clone(), slot, &[]).await?;
-    pool.read_catalogs(ctx, generation, begun, &mut server).await?;
+    let usage = pool.read_catalogs(ctx, generation, begun, &mut server).await?;
+    if usage.is_some_and(|usage| usage.is_in_reserve()) && !pool.may_use_reserve(ctx, &address) {
+        return Err(ConnectError::transient(
+            relayed::RETRY_IN_POOL,
+            "the remaining connections are left to other clients",
+        ));
+    }
     let ready = async {
         if ctx.config.cluster.is_some() && pool.key.target == Target::Primary {
             server = verify_primary(server).await?;

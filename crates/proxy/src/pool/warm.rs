@@ -140,18 +140,23 @@ impl Pool {
         });
     }
 
-    /// Closes the warm connections that count toward the limit at which this pool's login was refused. Only the
-    /// server's `message` tells whether that is the role's, the database's or its own.
+    /// Closes the warm connections, and an idle one on each thread, that count toward the limit at which this
+    /// pool's login was refused. Only the server's `message` tells whether that is the role's,
+    /// the database's or its own.
     pub(super) fn make_room_at(&self, ctx: &PoolContext, address: &str, message: &str) {
         let user = message.contains("for role \"").then(|| self.key.user.clone());
         let dbname = message.contains("for database \"").then(|| self.dbname.borrow().clone());
         let address = address.to_string();
+        let key = self.key.clone();
         ctx.threads.post_all(move |ctx| {
-            let address = Rc::from(address.as_str());
+            let address: Rc<str> = Rc::from(address.as_str());
+            let counts = |pool: &Pool| {
+                user.as_ref().is_none_or(|user| *user == pool.key.user)
+                    && dbname.as_ref().is_none_or(|dbname| *dbname == *pool.dbname.borrow())
+            };
+            ctx.close_one_idle(&address, |pool| pool.key != key && counts(pool));
             for pool in ctx.pools() {
-                let counts = user.as_ref().is_none_or(|user| *user == pool.key.user)
-                    && dbname.as_ref().is_none_or(|dbname| *dbname == *pool.dbname.borrow());
-                if counts && !pool.warm.take(&address).is_empty() {
+                if counts(&pool) && !pool.warm.take(&address).is_empty() {
                     pool.warm.refused.borrow_mut().insert(address.clone(), Instant::now() + RETRY);
                 }
             }

@@ -4,6 +4,7 @@
 
 mod administration;
 mod applications;
+mod budget;
 mod cluster;
 mod connect_query;
 mod console;
