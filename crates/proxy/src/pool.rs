@@ -9,6 +9,7 @@ mod balance;
 mod budget;
 pub(crate) mod context;
 mod database_locks;
+mod functions;
 pub(crate) mod gates;
 pub(crate) mod global;
 mod idle;
@@ -147,7 +148,7 @@ impl Pool {
             reserve: Cell::new(config.reserve(&key.database, &key.user)),
             timeouts: Cell::new(config.timeouts(&key.database, &key.user)),
             backoff: Backoff::default(),
-            functions: Rc::default(),
+            functions: Rc::new(functions::cache(ctx, &key).into()),
             refuses_pins: Cell::new(false),
             flushed_wal: Cell::new(None),
             key,

@@ -278,28 +278,36 @@ impl ServerConnection {
 
     /// Runs an internal query and returns its rows. A server error is returned as a wrapped `QueryError`.
     pub async fn query(&mut self, text: &str) -> io::Result<Vec<Vec<Option<String>>>> {
+        self.send_query(text).await?;
+        self.rows().await
+    }
+
+    pub async fn send_query(&mut self, text: &str) -> io::Result<()> {
         let mut bytes = Vec::new();
         wire::front::query(&mut bytes, text.as_bytes());
-        self.socket.write_all(&bytes).await?;
-        self.rows().await
+        self.socket.write_all(&bytes).await
     }
 
     /// Reads rows up to ReadyForQuery.
     pub async fn rows(&mut self) -> io::Result<Vec<Vec<Option<String>>>> {
         const ROW_BYTES_MAX: u64 = 1 << 20;
         let mut rows = Vec::new();
+        let text = |v: Option<&[u8]>| v.map(|v| String::from_utf8_lossy(v).into_owned());
+        self.each_row(ROW_BYTES_MAX, |body| rows.push(wire::back::values(body).map(text).collect())).await?;
+        Ok(rows)
+    }
+
+    /// Passes the body of each row up to ReadyForQuery to `take`.
+    pub async fn each_row(&mut self, bytes_max: u64, mut take: impl FnMut(&[u8])) -> io::Result<()> {
         let mut error = None;
         loop {
-            let (tag, body) = match timeout(CHECK_INTERVAL, self.socket.message(ROW_BYTES_MAX)).await {
+            let (tag, body) = match timeout(CHECK_INTERVAL, self.socket.message(bytes_max)).await {
                 Ok(message) => message?,
                 Err(_) if self.socket.stream().is_dead(false) => return Err(io::ErrorKind::TimedOut.into()),
                 Err(_) => continue,
             };
             match tag {
-                wire::back::DATA_ROW => {
-                    let text = |v: Option<&[u8]>| v.map(|v| String::from_utf8_lossy(v).into_owned());
-                    rows.push(wire::back::values(&body).map(text).collect());
-                }
+                wire::back::DATA_ROW => take(&body),
                 wire::back::ERROR => {
                     error = Some(QueryError::read(&body));
                     self.note_error(&body);
@@ -324,6 +332,6 @@ impl ServerConnection {
                 _ => {}
             }
         }
-        error.map_or(Ok(rows), |refused| Err(io::Error::other(refused)))
+        error.map_or(Ok(()), |refused| Err(io::Error::other(refused)))
     }
 }

@@ -39,7 +39,7 @@ pub mod settings;
 pub mod sql;
 
 pub use backend::Backend;
-pub use functions::FunctionCache;
+pub use functions::{CatalogCheck, CatalogState, CheckProgress, FunctionCache, SharedCatalog};
 pub use pin::{Pin, Pins};
 pub use plan::{SendPlan, SendPlans};
 pub use prepared::StatementCache;

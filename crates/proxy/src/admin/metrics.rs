@@ -109,6 +109,7 @@ async fn answer(
 struct MetricTotals {
     cancels: u64,
     logins_failed: u64,
+    catalog_readings: u64,
     committed: u64,
     not_committed: u64,
     unknown: u64,
@@ -120,6 +121,7 @@ async fn sums(threads: &ReactorMailboxes) -> MetricTotals {
     let here = |reactor: &Rc<Reactor>| MetricTotals {
         cancels: reactor.frontend.counters.cancels.get(),
         logins_failed: reactor.frontend.counters.logins_failed.get(),
+        catalog_readings: reactor.pooler.pools().iter().map(|pool| pool.functions.borrow().readings).sum(),
         committed: reactor.frontend.counters.settled[0].get(),
         not_committed: reactor.frontend.counters.settled[1].get(),
         unknown: reactor.frontend.counters.settled[2].get(),
@@ -152,6 +154,7 @@ fn process(page: &mut MetricsPage, reactor: &Reactor, totals: &MetricTotals, obj
     catalog::PREPARED_STATEMENTS.write(page, objects.prepared);
     catalog::CANCELS_TOTAL.write(page, totals.cancels);
     catalog::LOGINS_FAILED_TOTAL.write(page, totals.logins_failed);
+    catalog::FUNCTION_CATALOG_READS_TOTAL.write(page, totals.catalog_readings);
     catalog::COMMITS_SETTLED_TOTAL.begin(page);
     let outcomes = [
         ("committed", totals.committed),

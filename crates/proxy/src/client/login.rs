@@ -126,7 +126,9 @@ impl Login<'_> {
         socket.write_all(&out).await?;
         let options = self.ctx.session_options(&pool.key.database, &pool.key.user);
         let mut session = Session::new(options, settings, parameters);
-        session.track_functions(pool.functions.clone());
+        if self.ctx.config.pool.track_functions {
+            session.track_functions(pool.functions.clone());
+        }
         if target == Target::Replica {
             session.force_read_only();
         }

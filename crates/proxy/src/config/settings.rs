@@ -160,6 +160,8 @@ section! {
         settle_commits: bool = true => show();
         /// Runs an autocommit write in an explicit transaction, so that its outcome can be looked up too.
         resolve_autocommit: bool = false => show();
+        /// Reads the definitions of functions, to preserve the session state that they create. It applies to new clients.
+        track_functions: bool = true;
         /// Read-only clients avoid standbys that lag by more than this many milliseconds.
         lag_ms_max: u64 = 10_000 => show();
         /// With `strict`, a statement goes to the primary only while a lease confirms that it is still the primary.

@@ -13,7 +13,7 @@ use super::load::ServerLoads;
 use super::server_info::ServerInfo;
 use super::{Pool, PoolKey};
 use crate::base::mailbox::Mailboxes;
-use crate::base::stats::{STATS_PERIOD, micros};
+use crate::base::stats::STATS_PERIOD;
 use crate::config::Config;
 use crate::config::live::LiveConfig;
 use crate::net::stream::Stream;
@@ -98,7 +98,7 @@ impl PoolContext {
         self.count_pinned();
         let mut warm_counts = WarmCounts::default();
         for pool in self.pools() {
-            pool.functions.borrow_mut().set_time(micros(self.now.get() - self.global.started) / 1_000);
+            pool.maintain_functions(self);
             pool.sweep();
             if pool.has_waiters() {
                 pool.expire_waiters(self);

@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
 use os::sync::Mutex;
+use route::CatalogState;
 use route::budget::ServerBudget;
 use tokio::sync::Notify;
 
@@ -19,6 +20,9 @@ use crate::base::stats::micros;
 /// this much longer than its own clients. The margin exists because a new login costs several milliseconds.
 pub const YIELD_AFTER: Duration = Duration::from_millis(50);
 
+/// By database, and by whether the catalog is read only on the primary.
+type FunctionCatalogs = BTreeMap<(String, bool), Arc<Mutex<CatalogState>>>;
+
 /// Pool state that all threads share. An ordinary transaction takes none of its locks.
 pub struct GlobalPools {
     threads: usize,
@@ -29,6 +33,7 @@ pub struct GlobalPools {
     pub(crate) outage: Mutex<Outage>,
     /// By server address.
     pub(super) budgets: Mutex<BTreeMap<String, ServerBudget>>,
+    pub(super) catalogs: Mutex<FunctionCatalogs>,
     pub admin: AdminState,
     /// Notified when a server connection closes, when a client disconnects, and on every tick.
     pub capacity_changed: Notify,
@@ -67,6 +72,7 @@ impl GlobalPools {
             held: AtomicUsize::new(0),
             outage: Mutex::default(),
             budgets: Mutex::default(),
+            catalogs: Mutex::default(),
             admin: AdminState::default(),
             capacity_changed: Notify::new(),
             started: Instant::now(),

@@ -294,7 +294,7 @@ pub(super) async fn query(server: &mut PooledServer, text: &str) -> io::Result<O
 }
 
 /// Whether the server rejected the query and keeps the session. Errors of the classes 57P and 08 end it.
-fn is_rejection(why: &io::Error) -> bool {
+pub(super) fn is_rejection(why: &io::Error) -> bool {
     QueryError::of(why)
         .is_some_and(|refused| !["57P", "08"].iter().any(|class| refused.code.starts_with(class)))
 }

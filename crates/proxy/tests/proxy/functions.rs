@@ -1,7 +1,7 @@
 //! Tests that session state created inside a SQL function stays with the client that called it.
 
 use crate::cluster::TestCluster;
-use crate::harness::{Harness, run_test, table, wait_until};
+use crate::harness::{Harness, run_test, table, wait_until, wait_until_some};
 use crate::semantics::{ONE_SERVER, run, two_clients, value};
 
 const SCHEMA: &str = "
@@ -132,5 +132,62 @@ fn stateless_functions_and_local_settings_cause_no_session_state_query() {
                 .any(|word| log.contains(word)),
             "{log}"
         );
+    });
+}
+
+#[test]
+fn changed_definitions_are_read_once_for_all_roles_and_threads() {
+    run_test(async {
+        let harness = Harness::open("pool.size = 2", |_| {}).await;
+        let admin = harness.postgres.wait_until_client().await;
+        let large = "DO $$BEGIN FOR n IN 1..2000 LOOP \
+            EXECUTE format('CREATE FUNCTION f%s() RETURNS int LANGUAGE sql AS %L', n, 'SELECT 1'); END LOOP; END$$";
+        run(&admin, &[large, "CREATE USER other"]).await;
+        let readings = || harness.postgres.log().matches("WITH routine AS").count();
+        let mut calls = tokio::task::JoinSet::new();
+        for user in ["postgres", "other"].repeat(4) {
+            let client = harness.client(user, "postgres").await;
+            calls.spawn(async move {
+                run(&client, &["SELECT f1()", "SELECT 1"]).await;
+                client
+            });
+        }
+        let clients = calls.join_all().await;
+        assert_eq!(readings(), 1);
+        run(
+            &admin,
+            &["CREATE OR REPLACE FUNCTION f1() RETURNS int LANGUAGE sql AS 'SET app.seen = yes; SELECT 1'"],
+        )
+        .await;
+        let is_tracked = async || {
+            for client in &clients {
+                run(client, &["SELECT f1()"]).await;
+            }
+            for client in &clients {
+                if value(client, "SELECT current_setting('app.seen', true)").await != "yes" {
+                    return None;
+                }
+            }
+            Some(())
+        };
+        wait_until_some("the new definition is not used", is_tracked).await;
+        assert_eq!(readings(), 2);
+    });
+}
+
+#[test]
+fn without_tracking_no_definition_is_read_and_session_mode_keeps_the_state() {
+    run_test(async {
+        let harness = Harness::open("pool.track_functions = false\npool.mode = 'session'", |_| {}).await;
+        let (client, other) = two_clients(&harness).await;
+        run(
+            &client,
+            &["CREATE FUNCTION enter() RETURNS void LANGUAGE sql AS 'SET app.seen = yes'", "SELECT enter()"],
+        )
+        .await;
+        for (client, expected) in [(&other, ""), (&client, "yes")] {
+            assert_eq!(value(client, "SELECT current_setting('app.seen', true)").await, expected);
+        }
+        assert!(!harness.postgres.log().contains("pg_rewrite"));
     });
 }

@@ -260,6 +260,7 @@ pub fn run_script(steps: &[ScriptStep], options: SessionOptions, crash: ServerCr
         is_disconnected: false,
         asked: false,
     };
+    world.session.track_functions(std::rc::Rc::default());
     for (i, step) in steps.iter().enumerate() {
         if crash.pipelined && i + 1 < steps.len() {
             world.waiting.extend_from_slice(&step.bytes);

@@ -54,6 +54,8 @@ metrics! {
         "Cancel requests that matched a client.";
     LOGINS_FAILED_TOTAL = "logins_failed_total" []
         "Failed client logins.";
+    FUNCTION_CATALOG_READS_TOTAL = "function_catalog_reads_total" []
+        "Readings of the definitions of a database's functions.";
     COMMITS_SETTLED_TOTAL = "commits_settled_total" [fate]
         "In-doubt commits, by outcome: committed, not_committed or unknown.";
     TERM = "term" []

@@ -8,9 +8,8 @@ use alloc::vec::Vec;
 use core::cell::RefCell;
 use core::mem::take;
 
-use crate::functions::{CatalogBuilder, DEFINITIONS, FINGERPRINT, FunctionCache, FunctionCatalog, PREAMBLE};
+use crate::functions::{CatalogCheck, CheckProgress, FunctionCache, FunctionCatalog};
 use crate::pin::Pins;
-use crate::settings::OWN_TRANSACTION;
 use crate::sql::{self, Reference, SideEffects, SourceSummary, StatementKind, StatementTraits};
 
 /// A transaction that refers to more database objects than this is assumed to have run every function.
@@ -29,23 +28,19 @@ pub struct FunctionTracker {
     verification: Option<Box<Verification>>,
     /// A statement has changed the function catalog since the last call to `take_defined`.
     has_defined: bool,
+    /// The session has changed a definition, and has not verified the catalog since.
+    has_own_changes: bool,
 }
 
 /// A check, after the current transaction, that the cached function catalog was up to date.
 #[derive(Debug, Default)]
 struct Verification {
     references: BTreeSet<Reference>,
-    /// The fingerprint of the cached function catalog from which the transaction's side effects were
-    /// computed. `expirations` was recorded at the same time.
-    assumed: Vec<u8>,
+    /// The number of the reading from which the transaction's side effects were computed. `expirations` was recorded at
+    /// the same time.
+    assumed: u64,
     expirations: u64,
-    /// The fingerprint that the server has returned.
-    actual: Vec<u8>,
-    /// Rebuilds the function catalog. Set once the server's fingerprint is found to differ from the cached
-    /// one.
-    builder: Option<CatalogBuilder>,
-    /// `Some(true)` after a transient query failure, `Some(false)` after any other query failure.
-    failure: Option<bool>,
+    check: CatalogCheck,
 }
 
 impl FunctionTracker {
@@ -64,10 +59,14 @@ impl FunctionTracker {
         }
         let mut cache = cache.borrow_mut();
         let uses_objects = || traits.may_run_code || sql::has_word(text, &["from", "table"]);
-        let mut is_stale =
-            self.verification.is_some() || cache.claim_verification(!traits.may_run_code, uses_objects);
-        let is_affected =
-            if traits.may_run_code { cache.catalog.all.is_specific() } else { cache.catalog.affects_reads };
+        let mut is_stale = self.verification.is_some()
+            || self.has_own_changes && !cache.is_paused() && uses_objects()
+            || cache.claim_verification(!traits.may_run_code, uses_objects);
+        let is_affected = if traits.may_run_code {
+            cache.reading.catalog.all.is_specific()
+        } else {
+            cache.reading.catalog.affects_reads
+        };
         if !is_stale && !is_affected && !traits.calls {
             return None;
         }
@@ -75,17 +74,17 @@ impl FunctionTracker {
             traits.is_multi_statement || matches!(traits.verb, StatementKind::Other | StatementKind::Copy);
         let defines = is_utility && sql::has_command(text, &DEFINING);
         if defines && !traits.is_multi_statement && !sql::has_word(text, &["select"]) {
-            return Some(unknown_code(false).union(cache.catalog.implicit_effects(true)));
+            return Some(unknown_code(false).union(cache.reading.catalog.implicit_effects(true)));
         }
         let SourceSummary { mut effects, references, .. } = SourceSummary::of_statement(text, traits.block);
         if is_utility && sql::has_command(text, &["execute"]) {
-            effects = effects.union(any_function(&cache.catalog));
+            effects = effects.union(any_function(&cache.reading.catalog));
         }
         effects = effects
-            .union(cache.catalog.effects_of(&references))
-            .union(cache.catalog.implicit_effects(defines));
-        if traits.calls && (is_utility || cache.fingerprint.is_empty()) {
-            effects = effects.union(unknown_code(cache.was_interrupted));
+            .union(cache.reading.catalog.effects_of(&references))
+            .union(cache.reading.catalog.implicit_effects(defines));
+        if traits.calls && (is_utility || cache.reading.number == 0 || cache.failure.is_some()) {
+            effects = effects.union(unknown_code(cache.failure == Some(true)));
         }
         if defines
             && !traits.block
@@ -106,7 +105,7 @@ impl FunctionTracker {
         let is_new = traits.calls && cache.has_new_call(&references);
         effects.reads_sequence |= is_new;
         if is_stale || is_new {
-            let (assumed, expirations) = (cache.fingerprint.clone(), cache.expirations);
+            let (assumed, expirations) = (cache.reading.number, cache.expirations);
             let new = || Box::new(Verification { assumed, expirations, ..Verification::default() });
             let recorded = &mut self.verification.get_or_insert_with(new).references;
             for reference in references {
@@ -118,12 +117,12 @@ impl FunctionTracker {
 
     /// The effects of a request whose text is not known.
     pub fn effects_of_unread(&self) -> SideEffects {
-        self.cache.as_ref().map(|cache| any_function(&cache.borrow().catalog)).unwrap_or_default()
+        self.cache.as_ref().map(|cache| any_function(&cache.borrow().reading.catalog)).unwrap_or_default()
     }
 
     pub fn custom_settings(&self, effects: SideEffects) -> Vec<String> {
         let names = |cache: &RefCell<FunctionCache>| {
-            cache.borrow().catalog.custom_settings(effects).cloned().collect()
+            cache.borrow().reading.catalog.custom_settings(effects).cloned().collect()
         };
         self.cache.as_deref().map(names).unwrap_or_default()
     }
@@ -135,6 +134,7 @@ impl FunctionTracker {
         {
             cache.borrow_mut().expire();
             self.has_defined = true;
+            self.has_own_changes = true;
         }
     }
 
@@ -148,47 +148,42 @@ impl FunctionTracker {
 
     /// The next query of the verification, if one is due.
     pub fn next_query(&self) -> Option<Vec<u8>> {
-        let query = if self.verification.as_ref()?.builder.is_some() { DEFINITIONS } else { FINGERPRINT };
-        Some([OWN_TRANSACTION, PREAMBLE, query].concat().into_bytes())
+        Some(self.verification.as_ref()?.check.query().into_bytes())
     }
 
     pub fn add_row(&mut self, body: &[u8]) {
-        match self.verification.as_deref_mut() {
-            Some(Verification { builder: Some(builder), .. }) => builder.add_row(body),
-            Some(verification) => verification.actual = body.into(),
-            None => {}
+        if let Some(verification) = &mut self.verification {
+            verification.check.add_row(body);
         }
     }
 
     pub fn fail_query(&mut self, sqlstate: &[u8]) {
-        // Missing privileges and unsupported features are permanent.
-        let is_transient = !sqlstate.starts_with(b"42") && !sqlstate.starts_with(b"0A");
-        self.verification.iter_mut().for_each(|verification| verification.failure = Some(is_transient));
+        if let Some(verification) = &mut self.verification {
+            verification.check.fail_query(sqlstate);
+        }
     }
 
     /// Completes a query that checks the cached function catalog. If the cache was stale, returns the
     /// transaction's recomputed side effects.
     pub fn end_query(&mut self) -> Option<SideEffects> {
         let (mut verification, mut cache) = (self.verification.take()?, self.cache.as_ref()?.borrow_mut());
-        if let Some(is_transient) = verification.failure {
-            cache.record_failure(is_transient);
-            return Some(unknown_code(is_transient));
+        match verification.check.end_query(&mut cache) {
+            CheckProgress::Failed { is_transient } => return Some(unknown_code(is_transient)),
+            CheckProgress::NextQuery => {
+                self.verification = Some(verification);
+                return None;
+            }
+            CheckProgress::Done => self.has_own_changes = false,
         }
-        if let Some(builder) = verification.builder.take() {
-            cache.replace(verification.actual.clone(), builder);
-        } else if verification.actual != cache.fingerprint {
-            verification.builder = Some(CatalogBuilder::default());
-            self.verification = Some(verification);
-            return None;
-        }
-        let Verification { references, assumed, actual, expirations, .. } = *verification;
+        let Verification { references, assumed, expirations, .. } = *verification;
         cache.confirm(expirations, &references);
-        let omitted = (references.len() == REFERENCES_MAX).then(|| any_function(&cache.catalog));
-        (assumed != actual).then(|| {
+        let omitted = (references.len() == REFERENCES_MAX).then(|| any_function(&cache.reading.catalog));
+        (assumed != cache.reading.number).then(|| {
             cache
+                .reading
                 .catalog
                 .effects_of(&references)
-                .union(omitted.unwrap_or_else(|| cache.catalog.implicit_effects(false)))
+                .union(omitted.unwrap_or_else(|| cache.reading.catalog.implicit_effects(false)))
         })
     }
 

@@ -29,7 +29,7 @@ impl FakeServer {
                 self.writes(n.trim_matches(['(', ')']).parse().expect("a number"));
                 "INSERT 0 1".into()
             }
-            ["SET", "TRANSACTION", ..] => "SET".into(),
+            ["SET", "TRANSACTION", ..] | ["SET", "LOCAL", _, "=", ..] => "SET".into(),
             ["RESET", name] => {
                 self.settings.retain(|set, _| *name != "ALL" && !set.eq_ignore_ascii_case(name));
                 "RESET".into()
@@ -156,6 +156,10 @@ impl FakeServer {
             self.writes(0);
             self.rows.clear();
             return Ok(self.rows_of(&[vec![Some("0/1".into())]], simple));
+        }
+        if text.contains("FROM pg_proc") {
+            // The fingerprint of the function catalog, or a definition without effects.
+            return Ok(self.rows_of(&[vec![Some("1".into()); 3]], simple));
         }
         if text.contains("pg_sequence") {
             return Ok(self.rows_of(&[], simple));
