@@ -151,6 +151,7 @@ impl Client {
     /// holds client state. Cancels a running request if that is safe. After a Terminate message the request
     /// is left to finish, as in PostgreSQL.
     fn leave(&mut self, cx: &mut Context<'_>) {
+        self.pool.end_reservation(&self.session);
         let Some(mut server) = self.server.take().filter(|_| self.termination.is_none()) else { return };
         server.slot.pool.replace_if_last(&self.ctx.pooler, &server);
         if !self.sent_fatal {
@@ -368,7 +369,11 @@ impl Client {
             && let Some(server) = self.server.take()
         {
             // The connection may belong to the read-write pool, if a read was redirected to the primary.
-            Rc::clone(&server.slot.pool).give_back(server);
+            Rc::clone(&server.slot.pool).give_back_after(
+                &self.ctx.pooler,
+                server,
+                self.session.take_sequence_use(),
+            );
         }
     }
 
@@ -476,7 +481,7 @@ impl Client {
         if !self.check_lease(cx)? {
             return Ok(false);
         }
-        match self.pool.try_get(Some(&self.session)) {
+        match self.pool.try_get_for(&self.session, self.socket.input.filled()) {
             Some(server) => self.link(cx, server)?,
             None => return self.wait().map(|()| false),
         }

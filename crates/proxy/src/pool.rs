@@ -13,6 +13,7 @@ mod functions;
 pub(crate) mod gates;
 pub(crate) mod global;
 mod idle;
+mod last_insert;
 mod lifetime;
 mod limits;
 mod load;
@@ -189,6 +190,9 @@ impl Pool {
         let choose = routing.candidates(self.route_request.get()).len() > 1;
         loop {
             let mut server = match session {
+                Some(session) if self.idle.has_reserved_for(session) => {
+                    self.idle.take_reserved(|server| session.is_own(&server.backend))
+                }
                 _ if choose => self.idle.least(&ctx.loads),
                 Some(session) => self.idle.best_for(session),
                 None => self.idle.pop(),
@@ -242,6 +246,14 @@ impl Pool {
         let old = self.retention.get().is_old(server.opened, ctx.now.get());
         server.info.client.set(0);
         server.info.pinned_since.set(None);
+        if server.reserved_until.is_some() && server.backend.clean && admitted && !self.is_unwanted(&server) {
+            self.idle.reserve(server);
+            if self.slow_start.is_active() && self.has_waiters() {
+                self.slow_start.record_transaction();
+                self.serve_queue();
+            }
+            return;
+        }
         let too_many = self.share.taken() > self.max_size();
         let unwanted = self.is_unwanted(&server) || self.paused.get() || too_many || self.is_shed(&server);
         if !server.backend.clean || !admitted || old || unwanted {
@@ -491,6 +503,7 @@ impl Pool {
 
     pub fn close_idle(&self) {
         self.warm.close();
+        self.close_reserved(|_| true);
         self.idle.take().into_iter().for_each(PooledServer::discard);
     }
 

@@ -32,6 +32,7 @@ mod ready;
 mod refusals;
 mod reset;
 mod rows;
+mod sequences;
 mod server;
 mod settings_sync;
 mod sql_prepared;
@@ -58,6 +59,7 @@ use state::{
 
 pub use loss::{CommitOutcome, ConnectionLoss, LossAction};
 pub use message::{ClientStep, ReadProgress, ServerStep};
+pub use sequences::SequenceUse;
 pub use server::WHOLE_BYTES;
 pub use state::{BARRIER, RETRY_BYTES_MAX, XID_FUNCTION, is_spent};
 
@@ -137,6 +139,7 @@ pub struct Session {
     /// The `UntrackedState::mark` that this client left on the server connection where it last ran functions
     /// or triggers.
     last_run: u64,
+    sequences: SequenceUse,
     /// An administrative statement that was sent to the server, kept until `take_administration` is called.
     administration: Option<crate::sql::AdminStatement>,
     /// The lost server is known not to have started any request after the oldest outstanding one.

@@ -99,6 +99,7 @@ impl PoolContext {
         let mut warm_counts = WarmCounts::default();
         for pool in self.pools() {
             pool.maintain_functions(self);
+            pool.end_reservations(|server| server.reserved_until <= Some(self.now.get()));
             pool.sweep();
             if pool.has_waiters() {
                 pool.expire_waiters(self);

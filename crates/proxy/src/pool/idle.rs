@@ -19,6 +19,8 @@ const SEARCH_MAX: usize = 64;
 /// The idle connections of one pool on one thread.
 pub struct IdleServers {
     servers: RefCell<ServerList>,
+    /// Kept for their last clients, and not counted as idle.
+    reserved: RefCell<ServerList>,
     share: Arc<SharedPool>,
     thread: usize,
 }
@@ -26,7 +28,7 @@ pub struct IdleServers {
 impl IdleServers {
     #[must_use]
     pub fn new(share: Arc<SharedPool>, thread: usize) -> Self {
-        Self { servers: RefCell::default(), share, thread }
+        Self { servers: RefCell::default(), reserved: RefCell::default(), share, thread }
     }
 
     #[must_use]
@@ -37,6 +39,19 @@ impl IdleServers {
     pub fn push(&self, server: Box<PooledServer>) {
         self.servers.borrow_mut().push(server);
         self.publish_count();
+    }
+
+    pub fn reserve(&self, server: Box<PooledServer>) {
+        self.reserved.borrow_mut().push(server);
+    }
+
+    #[inline]
+    pub fn has_reserved_for(&self, session: &Session) -> bool {
+        self.reserved.borrow().iter().any(|server| session.is_own(&server.backend))
+    }
+
+    pub fn take_reserved(&self, which: impl Fn(&PooledServer) -> bool) -> Option<Box<PooledServer>> {
+        self.reserved.borrow_mut().extract_if(.., |server| which(server)).next()
     }
 
     /// Takes the most recently used connection.

@@ -19,6 +19,8 @@ pub struct PooledServer {
     pub conn: ServerConnection,
     /// When the connection was last released.
     pub used: Instant,
+    /// Until then, only the last client may use the connection.
+    pub reserved_until: Option<Instant>,
     /// The number of cancel requests in flight. The connection is not reused until they complete.
     pub cancels: Rc<Cell<u32>>,
     pub info: Rc<ServerInfo>,
@@ -44,6 +46,7 @@ impl PooledServer {
             load: ctx.loads.of(&conn.address),
             cancels: info.cancels.clone(),
             used: ctx.now.get(),
+            reserved_until: None,
             in_use: None,
             was_primary: false,
             replayed: 0,

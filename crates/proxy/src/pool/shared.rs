@@ -31,6 +31,9 @@ pub struct SharedPool {
     pub(crate) credential: Mutex<PoolCredential>,
     pub(crate) terminations: Terminations,
     pub distribution: ConnectionDistribution,
+    /// How many more inserts may reserve their connection. A new pool has two credits for each of up to 50
+    /// connections.
+    pub(super) reservation_credits: AtomicUsize,
     size: AtomicUsize,
     taken: AtomicUsize,
     pinned: AtomicUsize,
@@ -99,6 +102,7 @@ impl SharedPool {
             credential: Mutex::default(),
             terminations: Terminations::default(),
             distribution: ConnectionDistribution::default(),
+            reservation_credits: AtomicUsize::new(size.min(50) * 2),
             size: AtomicUsize::new(size.max(1)),
             taken: AtomicUsize::new(0),
             pinned: AtomicUsize::new(0),

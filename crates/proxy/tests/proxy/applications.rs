@@ -130,3 +130,25 @@ fn client_can_release_a_recent_advisory_lock_while_a_switchover_holds_other_clie
         assert_eq!(released.unwrap(), "t");
     });
 }
+
+#[test]
+fn an_insert_is_followed_by_its_own_last_value_in_a_full_pool() {
+    run_test(async {
+        let harness = Harness::open("pool.size = 2\npool.last_insert_s = 600", |_| {}).await;
+        let admin = harness.postgres.wait_until_client().await;
+        admin.batch_execute("CREATE TABLE notes (id bigserial)").await.unwrap();
+        let mut clients = tokio::task::JoinSet::new();
+        for question in ["SELECT lastval()", "SELECT currval('notes_id_seq')"].repeat(4) {
+            let client = harness.client("postgres", "postgres").await;
+            clients.spawn(async move {
+                for _ in 0..25 {
+                    let row =
+                        client.query_one("INSERT INTO notes DEFAULT VALUES RETURNING id", &[]).await.unwrap();
+                    let answer = client.query_one(question, &[]).await.unwrap();
+                    assert_eq!(answer.get::<_, i64>(0), row.get::<_, i64>(0));
+                }
+            });
+        }
+        clients.join_all().await;
+    });
+}

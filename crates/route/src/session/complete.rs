@@ -73,6 +73,7 @@ impl Session {
             // The SQL was not analyzed, so the proxy does not know which setting changed.
             b"SET" | b"RESET" | b"DO" if self.effects.has_unread() => self.pins.add(Pin::Settings),
             b"RESET" => self.settings.note_statement(true),
+            _ if tag.starts_with(b"INSERT ") => self.sequences.has_inserted = true,
             b"LISTEN" => self.pins.add(Pin::Listen),
             b"PREPARE" => self.pins.add(Pin::SqlPrepared),
             b"LOAD" => self.pins.add(Pin::Loaded),

@@ -61,6 +61,9 @@ impl Session {
         if *traits == (StatementTraits { verb: StatementKind::Select, ..StatementTraits::default() }) {
             return;
         }
+        if traits.reads_sequence {
+            self.sequences.note_read();
+        }
         if traits.verb == StatementKind::Other {
             self.administration = self.administration.or(sql::administration(text));
         }

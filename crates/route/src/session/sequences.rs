@@ -1,0 +1,50 @@
+//! Tells the pool whether a client may ask for `lastval` or `currval` next, which only its last connection knows.
+
+use wire::frame::Header;
+use wire::front::{self, BindNames, Parse};
+
+use super::Session;
+use crate::sql::{self, StatementKind};
+
+/// What a client has done since it got its server connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SequenceUse {
+    /// It has inserted rows, and has not asked for a value since.
+    pub has_inserted: bool,
+    /// It has asked for the value of an earlier transaction.
+    pub has_read_earlier: bool,
+}
+
+impl SequenceUse {
+    pub(super) fn note_read(&mut self) {
+        self.has_read_earlier |= !self.has_inserted;
+        self.has_inserted = false;
+    }
+}
+
+impl Session {
+    /// Call this when the server connection is released.
+    #[inline]
+    pub fn take_sequence_use(&mut self) -> SequenceUse {
+        core::mem::take(&mut self.sequences)
+    }
+
+    /// Whether the request at the beginning of `buf` may ask for the value of the last insert, or lead up to that.
+    #[must_use]
+    pub fn follows_up_on_insert(&self, buf: &[u8]) -> bool {
+        let Ok(Some(header)) = Header::read(buf) else { return false };
+        let Some(body) = header.body(buf) else { return false };
+        let traits = match header.tag {
+            front::QUERY => body.strip_suffix(b"\0").map(sql::classify),
+            front::PARSE => Parse::read(body).map(|parse| sql::classify(parse.text)),
+            front::BIND => {
+                BindNames::read(body).and_then(|names| Some(self.statements.get(names.statement)?.traits))
+            }
+            _ => return true,
+        };
+        let Some(traits) = traits else { return false };
+        let begins_work =
+            traits.is_multi_statement || matches!(traits.verb, StatementKind::Write | StatementKind::Begin);
+        traits.reads_sequence || !begins_work
+    }
+}
