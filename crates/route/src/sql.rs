@@ -5,6 +5,7 @@
 //! such as temporary tables and advisory locks.
 
 mod assignment;
+mod built_in;
 mod calls;
 mod database;
 mod dependence;
@@ -41,11 +42,11 @@ pub enum StatementKind {
     Commit,
     /// ROLLBACK, ABORT; not to a savepoint, and not ROLLBACK PREPARED.
     Rollback,
-    /// INSERT, UPDATE, DELETE, MERGE.
+    /// INSERT, UPDATE, DELETE, MERGE, and a single WITH statement that contains one.
     Write,
     /// SELECT, VALUES, TABLE.
     Select,
-    /// WITH: may read or write.
+    /// Any other WITH.
     With,
     Copy,
     Deallocate,
@@ -153,6 +154,10 @@ fn read(text: &[u8]) -> StatementTraits {
                 parser.other(&mut traits);
             }
         }
+    }
+    let is_single_with = traits.verb == StatementKind::With && !traits.is_multi_statement;
+    if is_single_with && has_word(text, &["delete", "insert", "merge", "update"]) {
+        traits.verb = StatementKind::Write;
     }
     traits.sets |=
         traits.sets_local && calls::config_calls(text, Parameters::default()).any(|call| !call.local);

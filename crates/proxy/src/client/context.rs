@@ -218,7 +218,7 @@ impl ClientContext {
             mode: self.config.mode(database, user).into(),
             survives_failover,
             settle_commits: settles && self.config.pool.settle_commits,
-            settle_autocommit: settles && self.config.pool.resolve_autocommit,
+            settle_autocommit: settles && self.config.resolves_autocommit(database, user),
         }
     }
 

@@ -15,6 +15,7 @@ use wire::start::{Startup, Version, negotiate};
 use super::admission::Admission;
 use super::context::{ClientContext, ClientEntry, ClientSlot};
 use super::info::ClientInfo;
+use super::startup_params::{HEARTBEAT, RESOLVE_AUTOCOMMIT, take_switch};
 use super::task::ClientTask;
 use super::{CLOSE_TIMEOUT, Client, startup_params};
 use crate::auth::cluster_hba::HbaVerdict;
@@ -97,7 +98,8 @@ impl Login<'_> {
         self.ctx.has_slot(false)?;
         let mut settings = settings(startup)?;
         let asked = startup_params::take(&mut settings)?;
-        let heartbeats = startup_params::take_heartbeat(&mut settings)?;
+        let heartbeats = take_switch(&mut settings, HEARTBEAT)? == Some(true);
+        let may_resolve = take_switch(&mut settings, RESOLVE_AUTOCOMMIT)? != Some(false);
         let (name, by_name) = self.ctx.config.resolve_database(&database);
         let target = asked.or(by_name).unwrap_or(self.target);
         let request = AuthRequest { origin, user: &user, database: name, target };
@@ -124,7 +126,8 @@ impl Login<'_> {
         let mut out = Vec::new();
         auth::greeting(&mut out, parameters.iter(), handles.1.id, &secret);
         socket.write_all(&out).await?;
-        let options = self.ctx.session_options(&pool.key.database, &pool.key.user);
+        let mut options = self.ctx.session_options(&pool.key.database, &pool.key.user);
+        options.settle_autocommit &= may_resolve;
         let mut session = Session::new(options, settings, parameters);
         if self.ctx.config.pool.track_functions {
             session.track_functions(pool.functions.clone());

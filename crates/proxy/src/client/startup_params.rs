@@ -17,12 +17,16 @@ pub const TARGET: &str = "tanist.target";
 /// proxies reject unknown parameters with that prefix.
 pub const HEARTBEAT: &str = "tanist_proxy.heartbeat";
 
-/// Removes [`HEARTBEAT`] from the settings, and returns whether it is on.
-pub fn take_heartbeat(settings: &mut Settings) -> Result<bool, LoginError> {
-    match settings.remove(HEARTBEAT).as_deref() {
-        Some("on") => Ok(true),
-        Some("off") | None => Ok(false),
-        Some(other) => Err(invalid(HEARTBEAT, other, "Available values: on, off.")),
+/// With `off`, the session's single writes take one round trip, and their outcome is not looked up.
+pub const RESOLVE_AUTOCOMMIT: &str = "tanist_proxy.resolve_autocommit";
+
+/// Removes a parameter from the settings, and returns whether it was `on`.
+pub fn take_switch(settings: &mut Settings, name: &str) -> Result<Option<bool>, LoginError> {
+    match settings.remove(name).as_deref() {
+        Some("on") => Ok(Some(true)),
+        Some("off") => Ok(Some(false)),
+        None => Ok(None),
+        Some(other) => Err(invalid(name, other, "Available values: on, off.")),
     }
 }
 

@@ -107,6 +107,13 @@ impl Config {
     }
 
     #[must_use]
+    pub fn resolves_autocommit(&self, database: &str, user: &str) -> bool {
+        let of_user = self.user(user).and_then(|u| u.resolve_autocommit);
+        let of_database = self.database(database).0.and_then(|d| d.resolve_autocommit);
+        of_user.or(of_database).unwrap_or(self.pool.resolve_autocommit)
+    }
+
+    #[must_use]
     pub fn user(&self, name: &str) -> Option<&UserLimits> {
         let by = |name: &str| self.users.iter().find(|u| u.name == name);
         by(name).or_else(|| by(ANY))

@@ -160,6 +160,8 @@ section! {
         settle_commits: bool = true => show();
         /// Runs an autocommit write in an explicit transaction, so that its outcome can be looked up too.
         resolve_autocommit: bool = false => show();
+        /// How long a connection can stay reserved after an INSERT, for the client's `lastval` or `currval`; 0 disables it.
+        last_insert as "last_insert_s": Option<Duration> = Some(Duration::from_millis(250));
         /// Reads the definitions of functions, to preserve the session state that they create. It applies to new clients.
         track_functions: bool = true;
         /// Read-only clients avoid standbys that lag by more than this many milliseconds.
@@ -253,6 +255,8 @@ section! {
         lifetime as "lifetime_s": Option<Option<Duration>> = None => pgbouncer("server_lifetime");
         /// Overrides `pool.mode`.
         mode: Option<PoolMode> = None => pgbouncer("pool_mode");
+        /// Overrides `pool.resolve_autocommit`.
+        resolve_autocommit: Option<bool> = None;
         /// Overrides `pool.lag_ms_max`.
         lag_ms_max: Option<u64> = None;
         /// Overrides `pool.read_consistency`.
@@ -287,6 +291,8 @@ section! {
         reserve_pool_size: Option<usize> = None => pgbouncer("reserve_pool_size");
         /// Overrides `pool.mode`.
         mode: Option<PoolMode> = None => pgbouncer("pool_mode");
+        /// Overrides `pool.resolve_autocommit`.
+        resolve_autocommit: Option<bool> = None;
         /// Timeouts for the user's clients.
         timeouts: TimeoutOverrides = TimeoutOverrides::default();
     }

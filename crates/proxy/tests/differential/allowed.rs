@@ -131,6 +131,21 @@ pub const ALLOWED: &[AllowedDifference] = &[
         },
     },
     AllowedDifference {
+        reason: "a notice of a single write may precede the acknowledgements and the row description",
+        applies: |at| {
+            let notice = at
+                .proxied
+                .first()
+                .filter(|first| matches!(first, Reply::Other(text) if text.starts_with("NOTICE")))?;
+            let overtaken = &at.direct[..at.direct.iter().position(|reply| reply == notice)?];
+            let is_same_request =
+                !overtaken.iter().any(|reply| matches!(reply, Reply::Ready(_) | Reply::Row(_)));
+            let count = overtaken.len() + 1;
+            (is_same_request && at.proxied[1..].starts_with(overtaken))
+                .then_some(Extent::Replies(count, count))
+        },
+    },
+    AllowedDifference {
         reason: "a terminated request may get its FATAL error without the acknowledgements before it",
         applies: |at| {
             let fatal = matches!(at.proxied, [Reply::Error { code, fatal: true, .. }, ..] if code == "57P01");

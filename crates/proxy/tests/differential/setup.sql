@@ -35,3 +35,4 @@ CREATE VIEW lib.claimed AS SELECT lib.claim(1);
 GRANT SELECT ON lib.claimed TO PUBLIC;
 CREATE PROCEDURE lib.subscribe() LANGUAGE plpgsql AS $$ BEGIN LISTEN news; END $$;
 CREATE FUNCTION lib.run(command text) RETURNS void LANGUAGE plpgsql AS $$ BEGIN EXECUTE command; END $$;
+CREATE FUNCTION lib.announce() RETURNS int LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE 'begun'; RETURN 1; END $$;

@@ -89,6 +89,15 @@ pub const FEATURES: &[Feature] = &[
         ],
     },
     Feature {
+        name: "queues",
+        probes: &["WITH w AS (TABLE items) SELECT md5(n::text) FROM w ORDER BY id"],
+        templates: &[
+            "WITH w AS (SELECT id FROM items WHERE id = {1|2} FOR UPDATE SKIP LOCKED) UPDATE items SET n = n + 1 FROM w WHERE items.id = w.id",
+            "WITH w AS (DELETE FROM items WHERE id = {2|3} RETURNING id) SELECT id / {1|0} FROM w",
+            "UPDATE items SET n = n + lib.announce() WHERE id = 1{| RETURNING n}",
+        ],
+    },
+    Feature {
         name: "savepoints",
         probes: &[SETTINGS],
         templates: &[

@@ -22,6 +22,7 @@ mod reads;
 mod replication;
 mod retry;
 mod semantics;
+mod single_writes;
 mod strict;
 mod temporary;
 mod threads;

@@ -71,6 +71,10 @@ impl Session {
                     }
                     false
                 }
+                ServerDisposition::Forward if self.may_overtake_held(&message) => {
+                    out.to_client.pass(at..at + message.buffered_len());
+                    true
+                }
                 // Hold the reply, so that the request can be retried if the server is lost.
                 ServerDisposition::Forward if self.may_hold(&message) => {
                     self.held.push(&bytes[..message.buffered_len()]);
@@ -145,6 +149,14 @@ impl Session {
     /// purpose, the caller sends it to the client, followed by the error.
     pub fn take_interrupted_answer(&mut self) -> Vec<u8> {
         if self.pipeline.is_interrupted() { self.held.take() } else { Vec::new() }
+    }
+
+    /// Whether this is a notice of a running write. The protocol allows one at any point, so it does not rule out a retry.
+    fn may_overtake_held(&self, message: &Message<'_>) -> bool {
+        message.header.tag == back::NOTICE
+            && self.commit.is_deferred()
+            && self.holds_answers()
+            && message.body().is_some_and(|body| !is_crash_notice(body))
     }
 
     /// Whether replies are being withheld for a possible retry, and `message` still fits in that buffer.
@@ -321,8 +333,12 @@ fn announces_server_exit(bytes: &[u8]) -> bool {
     let bytes = &bytes[..bytes.len().min(super::RETRY_BYTES_MAX)];
     split_messages(bytes).take_while(|(tag, _)| *tag != back::READY).any(|(tag, body)| match tag {
         back::ERROR => back::is_fatal(body),
-        // A backend sends this warning as it exits after a crash or an immediate shutdown (tcop/postgres.c).
-        back::NOTICE => back::field(body, b'R') == Some(b"quickdie"),
+        back::NOTICE => is_crash_notice(body),
         _ => false,
     })
+}
+
+/// A backend sends this warning as it exits after a crash or an immediate shutdown (tcop/postgres.c).
+fn is_crash_notice(body: &[u8]) -> bool {
+    back::field(body, b'R') == Some(b"quickdie")
 }
