@@ -10,11 +10,20 @@ use crate::shutdown::add_local_proxy;
 const ROLE: &str = "o'Neil \u{1b}[2J";
 
 async fn log_in(port: u16, user: &str, source: &str) -> Result<Client, tokio_postgres::Error> {
+    log_in_with(port, user, "pw", source).await
+}
+
+async fn log_in_with(
+    port: u16,
+    user: &str,
+    password: &str,
+    source: &str,
+) -> Result<Client, tokio_postgres::Error> {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(format!("{source}:0").parse().unwrap()).unwrap();
     let stream = socket.connect(([127, 0, 0, 1], port).into()).await.unwrap();
     let (client, connection) =
-        Config::new().user(user).password("pw").dbname("postgres").connect_raw(stream, NoTls).await?;
+        Config::new().user(user).password(password).dbname("postgres").connect_raw(stream, NoTls).await?;
     tokio::spawn(connection);
     Ok(client)
 }
@@ -25,15 +34,36 @@ fn clients(cluster: &TestCluster, words: &[&str]) -> ClientList {
 
 /// A frozen proxy is named, and refuses the client when it runs again.
 async fn remove_behind_frozen_proxy(cluster: &TestCluster, port: u16) {
+    tanist(cluster, &["settings", "set", "failure_detection_ms=10000", "trusted_proxies=proxy-1"]);
     let client = log_in(port, ROLE, "127.0.0.1").await.unwrap();
     client.batch_execute("SELECT 1").await.unwrap();
     let pid = cluster.stage.proxy_pid().unwrap();
     playground::processes::send(pid, Signal::SIGSTOP);
     local_sql(cluster, &cluster.leader().await, &format!("ALTER ROLE \"{ROLE}\" PASSWORD NULL"));
-    let outcome = try_tanist(cluster, &["clients", "disconnect", "--yes", "--role", ROLE]);
+    // This selects no client, because the proxy may still receive the request later.
+    let outcome = try_tanist(cluster, &["clients", "disconnect", "--yes", "--role", "nobody"]);
+    crate::offboarding::terminate_backends(cluster, &ROLE.replace('\'', "''")).await;
+    // The proxy wakes up without an agent, and only its connections can tell it what has happened.
+    let status = cluster.stage.document();
+    let signal_agents = |signal| {
+        for node in &status.nodes {
+            playground::processes::send(node.agent_pid.unwrap(), signal);
+        }
+    };
+    let losses = || {
+        std::fs::read_to_string(cluster.stage.plan.dir.join("proxy.log"))
+            .unwrap()
+            .matches("primary=None")
+            .count()
+    };
+    let before = losses();
+    signal_agents(Signal::SIGSTOP);
     playground::processes::send(pid, Signal::SIGCONT);
+    wait_until(|| losses() > before, "the proxy to miss the agents").await;
+    signal_agents(Signal::SIGCONT);
     assert!(outcome.unwrap_err().contains("TAN0860: clients may remain on proxy proxy-1."));
-    client.batch_execute("SELECT 1").await.unwrap_err();
+    let answer = format!("{:?}", client.batch_execute("SELECT 1").await);
+    assert!(answer.contains("TAN0858"), "{answer}");
     wait_until(|| clients(cluster, &[]).unreachable.is_empty(), "the proxy to answer").await;
 }
 
@@ -96,6 +126,10 @@ fn exactly_the_selected_clients_are_listed_and_disconnected() {
             "{history}"
         );
 
+        admin("ALTER ROLE other RENAME TO tanist_user");
+        clients(&cluster, &["disconnect", "--role", "tanist_user"]);
+        sessions[2].batch_execute("SELECT 1").await.unwrap_err();
+        let _connected = log_in(port, "tanist_user", "127.0.0.1").await.unwrap();
         remove_behind_frozen_proxy(&cluster, port).await;
         playground::processes::send(cluster.stage.proxy_pid().unwrap(), Signal::SIGKILL);
         let is_named = || tanist(&cluster, &["clients"]).contains("proxy proxy-1: it is stopped or cut off");
@@ -136,5 +170,12 @@ fn an_md5_password_needs_a_trusted_proxy_and_can_be_replaced_without_a_disconnec
         crate::offboarding::terminate_backends(&cluster, "legacy").await;
         assert!(format!("{:?}", clients[0].batch_execute("SELECT 1").await).contains("TAN0858"));
         current.batch_execute("SELECT 1").await.unwrap();
+        for password in ["pw", "next", "pw"] {
+            admin(&format!("SET password_encryption = md5; ALTER USER legacy PASSWORD '{password}'"));
+            let port = cluster.stage.plan.proxy.unwrap().write;
+            let client = log_in_with(port, "legacy", password, "127.0.1.2").await.unwrap();
+            crate::offboarding::terminate_backends(&cluster, "legacy").await;
+            client.batch_execute("SELECT 1").await.unwrap();
+        }
     });
 }

@@ -52,7 +52,7 @@ use crate::server::role;
 /// The timeout for sending the final error and closing the socket.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// PostgreSQL's message for SQLSTATE 57P01 (`ProcessInterrupts` in tcop/postgres.c).
-const ADMIN_SHUTDOWN_MESSAGE: &str = "terminating connection due to administrator command";
+pub(crate) const ADMIN_SHUTDOWN_MESSAGE: &str = "terminating connection due to administrator command";
 
 pub struct Client {
     ctx: Rc<ClientContext>,

@@ -241,7 +241,7 @@ impl Pool {
     /// Releases a connection, which goes to the next waiter, becomes idle or is closed.
     pub fn give_back(self: &Rc<Self>, mut server: Box<PooledServer>) {
         let Some(ctx) = self.ctx.upgrade() else { return };
-        let admitted = ctx.routing.borrow().admits(self.route_request.get(), &server.address);
+        let admitted = self.may_keep(&ctx.routing.borrow(), &server);
         server.in_use = None;
         let old = self.retention.get().is_old(server.opened, ctx.now.get());
         server.info.client.set(0);

@@ -155,6 +155,15 @@ impl<S: Clone + Eq, P> PoolLogin<S, P> {
         verification != Verification::None && secret.is_some() && secret != self.retired.as_ref()
     }
 
+    pub fn retired(&self) -> Option<&S> {
+        self.retired.as_ref()
+    }
+
+    /// Records that the primary has this secret again. An MD5 hash has no salt, and returns with its password.
+    pub fn reinstate(&mut self, secret: &S) {
+        self.retired.take_if(|retired| retired == secret);
+    }
+
     /// Records the secret of a client that has logged in. Returns whether it differs from the previous one.
     pub fn present(&mut self, secret: S, verification: Verification, now: Time) -> bool {
         let is_new = self.secret.as_ref() != Some(&secret);

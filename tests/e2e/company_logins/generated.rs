@@ -175,8 +175,9 @@ async fn named_cause(company: &Company, proxied: &str, kind: Option<Kind>) -> Op
     Some(cause)
 }
 
-async fn prepare(bin: PathBuf) -> Company {
-    let cluster = TestCluster::begin_with("logins", |options| {
+async fn prepare(bin: PathBuf, logins: usize) -> Company {
+    let name = format!("logins-{}-{logins}", test_support::pg_major(&bin));
+    let cluster = TestCluster::begin_with(&name, |options| {
         options.nodes = Some(1);
         options.pg_bin = Some(bin);
     });
@@ -199,7 +200,7 @@ async fn prepare(bin: PathBuf) -> Company {
 }
 
 async fn compare(bin: PathBuf, logins: usize) {
-    let company = prepare(bin).await;
+    let company = prepare(bin, logins).await;
     let mut random = Random::new(1);
     let mut counts = BTreeMap::<&str, usize>::new();
     let mut differences = Vec::new();
@@ -220,6 +221,9 @@ async fn compare(bin: PathBuf, logins: usize) {
                 *counts
                     .entry(if direct.starts_with("I am") { "admitted" } else { "refused" })
                     .or_default() += 1;
+            } else if direct.replace("password auth", "certificate auth") == proxied {
+                // Under `clientcert=verify-full`, the server reports another's certificate as a wrong password.
+                *counts.entry("refused for the certificate").or_default() += 1;
             } else if let Some(cause) = named_cause(&company, &proxied, kind).await {
                 *counts.entry(cause).or_default() += 1;
             } else {

@@ -11,10 +11,11 @@ use host_config::HostConfig;
 use itertools::Itertools as _;
 use peers::{Principal, Subscriber, Subscribers};
 use postgres::layout::NodeDir;
-use postgres::roles::{AGENT, MONITOR, REPLICATION, REWIND, SUPERUSER, is_link_role};
+use postgres::roles::{SUPERUSER, is_link_role};
 use postgres::sql::{SqlConnection, read, text};
 use tokio::time::{Instant, sleep};
 
+use super::verifier::OWN_ROLES;
 use crate::base::context::AgentContext;
 use crate::base::paths;
 use crate::rpc::{CallResult, ClientsCall, ProxyId, to_answer};
@@ -76,9 +77,7 @@ async fn sessions(config: &HostConfig, filter: &ClientFilter) -> Result<Vec<Clie
 
 /// The agent and its backups are the superuser on the Unix socket.
 fn is_internal(ClientSession { role, address, .. }: &ClientSession) -> bool {
-    [AGENT, MONITOR, REPLICATION, REWIND].contains(&role.as_str())
-        || is_link_role(role)
-        || role == SUPERUSER && address.is_none()
+    OWN_ROLES.contains(&role.as_str()) || is_link_role(role) || role == SUPERUSER && address.is_none()
 }
 
 async fn terminate(config: &HostConfig, pids: &[u32]) -> CallResult {

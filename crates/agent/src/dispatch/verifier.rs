@@ -12,6 +12,7 @@ use cluster::ClusterState;
 use host_config::HostConfig;
 use os::sync::Mutex;
 use postgres::quote::literal;
+use postgres::roles::{AGENT, MONITOR, REPLICATION, REWIND};
 use postgres::sql::{SqlConnection, text};
 
 use crate::base::paths;
@@ -20,6 +21,7 @@ use crate::base::paths;
 const NAME_BYTES_MAX: usize = 63;
 /// The prefix of Tanist's own roles.
 pub(super) const RESERVED_PREFIX: &str = "tanist_";
+pub(super) const OWN_ROLES: [&str; 4] = [AGENT, MONITOR, REPLICATION, REWIND];
 /// Every client login causes a lookup, so lookups share a connection for this long.
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(10);
 
@@ -55,8 +57,8 @@ pub(super) async fn look_up(
     name: &str,
     is_trusted: bool,
 ) -> Option<RoleLogin> {
-    let is_hidden = name.starts_with(RESERVED_PREFIX) && !postgres::roles::is_link_role(name);
-    if is_hidden || name.len() > NAME_BYTES_MAX {
+    let is_hidden = OWN_ROLES.contains(&name);
+    if is_hidden || name.contains('\0') || name.len() > NAME_BYTES_MAX {
         return Some(RoleLogin::default());
     }
     let sql = connection(config, current_server(config, state)?).await.ok()?;

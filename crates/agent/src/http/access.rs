@@ -66,9 +66,10 @@ pub async fn guard(State(policy): State<AccessPolicy>, request: Request, next: N
     let entry = Entry::of(&request);
     // A browser sends a token for a read only after a refusal.
     let is_attempt = !request.method().is_safe() || request.headers().contains_key(header::AUTHORIZATION);
+    let given = PresentedToken::of(request.headers());
     let (Ok(response) | Err(response)) = serve(&policy, &entry, request, next).await;
     if is_attempt && [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&response.status()) {
-        entry.log_refusal(&policy.refusals);
+        entry.log_refusal(&policy.refusals, given.and_then(|given| policy.tokens.identify(&given.token)));
     }
     response
 }
@@ -269,9 +270,13 @@ fn unauthorized(role: AccessRole, needed: AccessRole, has_token: bool) -> Respon
         (_, AccessRole::Reader) => "this agent requires a token for reads",
         _ => "this request requires the cluster's token",
     };
-    let token = if needed == AccessRole::Reader { "read-only" } else { "cluster's" };
+    let token = match needed {
+        AccessRole::Anonymous | AccessRole::Reader => "the read-only token",
+        AccessRole::Operator => "the cluster's token, or one with the role operate,",
+        AccessRole::Admin => "the cluster's token, or one with the role admin,",
+    };
     let advice = format!(
-        "Specify the {token} token with --token-file FILE or $TANIST_TOKEN_FILE, or in the HTTP header 'Authorization: Bearer TOKEN'"
+        "Specify {token} with --token-file FILE or $TANIST_TOKEN_FILE, or in the HTTP header 'Authorization: Bearer TOKEN'"
     );
     let mut answer = problem(StatusCode::UNAUTHORIZED, "TAN0615", what, &advice);
     if needed == AccessRole::Reader {

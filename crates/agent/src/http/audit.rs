@@ -30,9 +30,10 @@ impl Entry {
         tracing::info!(from = %self.from, with = caller.to_string(), request = self.request, "API request");
     }
 
-    pub fn log_refusal(&self, limit: &Mutex<RefusalLimit>) {
+    pub fn log_refusal(&self, limit: &Mutex<RefusalLimit>, caller: Option<Caller>) {
         if let Some(omitted) = limit.lock().admit(Instant::now()) {
-            tracing::warn!(from = %self.from, request = self.request, omitted, "TAN0615: refused an API request");
+            let with = caller.map(|caller| caller.to_string());
+            tracing::warn!(from = %self.from, with, request = self.request, omitted, "TAN0615: refused an API request");
         }
     }
 }

@@ -70,6 +70,7 @@ fn describe(list: &ClientList, verb: &str) -> String {
         lines.push(output::table(&rows));
     }
     lines.push(match (list.clients.len() + list.omitted, list.omitted) {
+        (0, _) => "No client matches.".into(),
         (1, _) => format!("{verb} 1 client."),
         (count, 0) => format!("{verb} {count} clients."),
         (count, omitted) => format!("{verb} {count} clients, of which {omitted} are not listed."),

@@ -19,6 +19,7 @@ use wire::front::{self, BindNames, Object, Parse};
 use super::command::{Command, CommandError, read};
 use super::table::{self, Formats};
 use super::{ConsoleRole, execute, show};
+use crate::client::ADMIN_SHUTDOWN_MESSAGE;
 use crate::config::pgbouncer::settings;
 use crate::net::buffered::BufferedSocket;
 use crate::pool::gates::ShutdownMode;
@@ -64,7 +65,10 @@ pub async fn run(
     while reactor.pooler.global.admin.stop() != ShutdownMode::Now {
         let message = tokio::select! {
             biased;
-            () = disconnect.notified() => return,
+            () = disconnect.notified() => {
+                let error = Diagnostic::fatal("57P01", ADMIN_SHUTDOWN_MESSAGE).to_bytes();
+                return drop(timeout(REPLY_TIMEOUT, socket.write_all(&error)).await);
+            }
             message = socket.message(MESSAGE_BYTES_MAX) => message,
         };
         let Ok((tag, body)) = message else { return };

@@ -9,7 +9,9 @@ use route::login::{ClientLogin, Identity, Verification};
 use crate::auth::LoginError;
 use crate::auth::recheck::Evidence;
 use crate::pool::Pool;
+use crate::pool::context::PoolContext;
 use crate::server::credential::{ServerCheck, ServerCredential, SharedCredential, now};
+use crate::topology::role_lookup;
 
 pub(crate) struct Admission {
     pub login: RefCell<ClientLogin<SharedCredential>>,
@@ -84,4 +86,16 @@ fn present(
         pool.share.access.expire();
     }
     Ok(login.secret().cloned())
+}
+
+/// Lets a client in with a secret that the pool has retired, if the primary confirms it. Other sources can be stale.
+pub async fn reinstate_if_current(ctx: &PoolContext, pool: &Pool, credential: &ServerCredential) {
+    let retired = pool.share.credential.lock().retired().cloned();
+    let Some(retired) = retired.filter(|retired| **retired == *credential) else { return };
+    let agent = ctx.routing.borrow().primary.as_ref().and_then(|primary| ctx.dialer.agent_of(primary));
+    let (Some(identity), Some(agent)) = (ctx.dialer.identity.clone(), agent) else { return };
+    let role = Box::pin(role_lookup::once(identity, agent, pool.key.user.clone())).await;
+    if role.is_ok_and(|role| credential.fits(&role)) {
+        pool.share.credential.lock().reinstate(&retired);
+    }
 }

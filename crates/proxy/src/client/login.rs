@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use wire::back::Diagnostic;
 use wire::start::{Startup, Version, negotiate};
 
-use super::admission::Admission;
+use super::admission::{Admission, reinstate_if_current};
 use super::context::{ClientContext, ClientEntry, ClientSlot};
 use super::info::ClientInfo;
 use super::startup_params::{HEARTBEAT, RESOLVE_AUTOCOMMIT, take_switch};
@@ -191,6 +191,11 @@ impl Login<'_> {
             HbaVerdict::Authenticate { is_named: false, .. } => Verification::Rules,
             _ => Verification::Verifier,
         };
+        if let Some(credential) = &credential
+            && verification != Verification::None
+        {
+            reinstate_if_current(&self.ctx.pooler, &pool, credential).await;
+        }
         let admission = match checked {
             Some(checked) => Admission::by_server(&pool, checked, began),
             None if is_forced => Admission::forced(&pool, forced.or(credential), began)?,

@@ -41,6 +41,9 @@ impl PoolContext {
 
     /// Frees unused connections of servers that are nearly full, and keeps watching the others.
     pub(super) fn leave_room(self: &Rc<Self>) {
+        if self.routing.borrow().is_unknown {
+            return;
+        }
         let mut addresses: Vec<Rc<str>> =
             self.servers().iter().map(|server| server.address.clone()).collect();
         addresses.sort_unstable();

@@ -11,10 +11,10 @@ impl Pool {
         let Some(ctx) = self.context() else { return };
         let idle = self.idle.take();
         let routing = ctx.routing.borrow();
-        self.close_reserved(|server| !routing.admits(self.route_request.get(), &server.address));
+        self.close_reserved(|server| !self.may_keep(&routing, server));
         let (limit, retention) = (ctx.config.pool.idle_timeout, self.retention.get());
         let kept = idle.into_iter().filter_map(|mut server| {
-            if !routing.admits(self.route_request.get(), &server.address) || !server.is_usable() {
+            if !self.may_keep(&routing, &server) || !server.is_usable() {
                 return None;
             }
             if retention.is_old(server.opened, ctx.now.get()) {

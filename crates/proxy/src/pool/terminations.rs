@@ -15,6 +15,7 @@ use super::warm::open_uncounted;
 use crate::server::credential::now;
 use crate::server::login::unreachable_at;
 use crate::server::{ConnectError, QueryError};
+use crate::topology::routing::Routing;
 
 const UPTIME: &str = "SELECT pg_catalog.date_part('epoch', \
     pg_catalog.clock_timestamp() OPERATOR(pg_catalog.-) pg_catalog.pg_postmaster_start_time())";
@@ -52,6 +53,11 @@ impl PooledServer {
         let pool = &self.slot.pool;
         let Some(ctx) = pool.context().filter(|_| self.may_be_terminated) else { return };
         let Ok(routing) = ctx.routing.try_borrow() else { return };
+        if routing.is_unknown {
+            // The server may have been replaced by the time that it could be asked.
+            pool.share.terminations.decide(|_| true);
+            return;
+        }
         // During a change of the primary, the agents terminate sessions themselves.
         if ctx.config.cluster.is_none() || routing.holding || routing.primary.is_none() {
             return;
@@ -63,6 +69,11 @@ impl PooledServer {
 }
 
 impl Pool {
+    /// Without contact to the cluster, idle connections stay open and unused, so that their termination is noticed.
+    pub(super) fn may_keep(&self, routing: &Routing, server: &PooledServer) -> bool {
+        routing.admits(self.route_request.get(), &server.address) || routing.is_unknown
+    }
+
     /// Whether this is the only backend through which an administrator can see and remove the pool's clients.
     pub(super) fn is_last_for_clients(&self, ctx: &PoolContext, server: &PooledServer) -> bool {
         let is_last = self.share.taken() == 1 && self.share.clients() > 0;

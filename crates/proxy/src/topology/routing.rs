@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use api::routes::{Handover, RouteMember, RouteRole, TermOpening};
 use cluster::state::Phase;
+use route::cut_off::Contact;
 use route::merge::MergedRoutes;
 
 use super::staleness::Staleness;
@@ -71,6 +72,8 @@ pub struct Routing {
     pub primary: Option<Rc<str>>,
     /// New transactions wait, because a switchover is in progress.
     pub holding: bool,
+    /// No agent of the current term is heard, so the lack of a primary says nothing about the servers.
+    pub is_unknown: bool,
     /// Set while sessions can be moved to the next primary.
     pub handover: Option<Handover>,
     /// The read candidates for each configured lag limit.
@@ -147,6 +150,7 @@ impl Routing {
             term: merged.term,
             primary: leader.map(|(_, address)| address),
             holding: merged.handing_over,
+            is_unknown: merged.leader.is_none() && merged.contact == Contact::NoAgent,
             handover: merged.handover.clone(),
             readers: readers(&readable, policy, merged.handing_over),
             standbys: reached

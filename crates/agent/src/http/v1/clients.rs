@@ -96,11 +96,13 @@ impl Survey {
         }
         // The backends of an unreachable proxy count as direct, and their termination makes it check its clients.
         for session in sessions {
-            if let Some(process) = &session.backend
-                && !pooled.contains(process)
-            {
-                to_terminate.insert(process.clone());
+            let Some(process) = session.backend.clone() else { continue };
+            if !pooled.contains(&process) {
+                to_terminate.insert(process);
                 list.clients.push(session);
+            } else if self.question.filter.address.is_none() {
+                // A proxy knows a renamed role only by its former name.
+                to_terminate.insert(process);
             }
         }
         if self.question.action == ClientAction::Disconnect {
