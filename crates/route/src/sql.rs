@@ -126,7 +126,7 @@ fn read(text: &[u8]) -> StatementTraits {
     let mut parser = StatementParser::default();
     let mut calls = reads::CallFinder::default();
     for token in Tokens::of(text) {
-        if parser.queries && calls.is_unknown_call(&token) {
+        if (parser.queries || parser.words == 0) && calls.is_unknown_call(&token) {
             (traits.calls, traits.may_run_code) = (true, true);
         }
         match token {
