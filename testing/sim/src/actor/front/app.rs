@@ -35,9 +35,11 @@ impl World {
     fn new_app(&self, proxy: usize, pause: Option<Micros>) -> App {
         let reported = [("in_hot_standby", "off"), ("server_version", "18")];
         let reported = Arc::new(reported.map(|(n, v)| (n.to_string(), v.to_string())).into());
+        let mut session = Session::new(self.front.proxies[proxy].rules, Arc::default(), reported);
+        session.track_functions(std::rc::Rc::default());
         App {
             proxy,
-            session: Session::new(self.front.proxies[proxy].rules, Arc::default(), reported),
+            session,
             input: Vec::new(),
             conn: None,
             fresh: false,

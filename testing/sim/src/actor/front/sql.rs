@@ -76,7 +76,7 @@ impl World {
                 row(b, Some(said));
                 Ok(Done::Tag("SELECT 1"))
             }
-            "SELECT" => {
+            "SELECT" | "WITH" => {
                 row(b, Some("1"));
                 Ok(Done::Tag("SELECT 1"))
             }
