@@ -130,6 +130,11 @@ async fn upgrade_and_check(cluster: &TestCluster, new: &Path) {
     let stock = Stock::read(cluster).await;
     stdout(&mut upgrade(cluster, new));
     stock.check(cluster, new, None).await;
+    let history = crate::harness::tanist(cluster, &["history", "--verbose"]);
+    assert!(
+        history.lines().any(|line| line.contains("upgrade started") && line.contains("token from")),
+        "{history}"
+    );
 }
 
 /// Only the upgrade may hold clients for longer than their usual timeout.

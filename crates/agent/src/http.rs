@@ -100,7 +100,7 @@ pub(crate) async fn serve(
     let runtime =
         Builder::new_current_thread().enable_all().build().map_err(|e| listen_error(e.to_string()))?;
     runtime.spawn(api.stats.clone().record_history());
-    runtime.spawn(api.credentials.clone().follow());
+    runtime.spawn(api.credentials.clone().follow(api.shared.clone()));
     let tls = api.credentials.acceptor().map_err(|e| listen_error(e.to_string()))?;
     let answering = answer(address.clone(), router(api), tls, bound);
     let thread = std::thread::Builder::new().name("api".into()).spawn(move || runtime.block_on(answering));

@@ -160,6 +160,8 @@ pub enum UpgradeCall {
     ShowCheck(u64),
     /// Starts the upgrade that has passed this check.
     Start(u64),
+    /// As `Start`, with the requester for the history. It needs compatibility level 6.
+    StartFor(u64, String),
     /// Returns the operator's SQL of the upgrade that the receiver has started.
     Sql,
     /// Returns the receiver's `postgres::upgrade_check::HostFindings`, or `null` if the call must be repeated.

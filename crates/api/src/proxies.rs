@@ -63,6 +63,9 @@ pub struct ProxyStatus {
     /// Whether the proxy would find no member after a restart, because it cannot store their addresses.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub agents_outdated: bool,
+    /// The changed files that the proxy could not apply, in words. Its log has the cause.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unusable_files: Vec<String>,
     /// When the proxy started, in Unix milliseconds; absent up to release 0.2.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started_ms: Option<u64>,

@@ -110,7 +110,15 @@ pub fn proxy_warnings(proxies: &[ProxyStatus], limit: usize, now_ms: u64) -> Vec
             format!("{count} standalone proxies run, and the limit is {limit}, including those of members");
         all.push(problem("TAN0857", what, "let several applications share a proxy"));
     }
-    for ProxyStatus { name, expiries, agents_outdated, .. } in proxies {
+    for ProxyStatus { name, expiries, agents_outdated, unusable_files, .. } in proxies {
+        for files in unusable_files {
+            let what = format!("proxy {name} could not apply its {files}, and uses the previous ones");
+            all.push(problem(
+                "TAN0861",
+                what,
+                "correct the file that the proxy's log names, and reload the proxy",
+            ));
+        }
         for file in expiries {
             let Some(warning) = file.warning(now_ms) else { continue };
             let advice = match file.setting.as_str() {

@@ -7,7 +7,7 @@ mod routes;
 pub(crate) mod shutdown;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -66,6 +66,8 @@ pub struct Reactor {
     pub pooler: Rc<PoolContext>,
     /// Clients that have logged in.
     pub frontend: Rc<ClientContext>,
+    /// The files whose last reading has failed, in words. Only the first thread keeps this.
+    pub unusable_files: RefCell<BTreeSet<&'static str>>,
     /// Open consoles, by the process ID in their cancel keys.
     pub consoles: RefCell<BTreeMap<u32, ConsoleEntry>>,
     /// The subscription to the agents; `None` without a cluster.
@@ -135,6 +137,7 @@ impl Reactor {
                 threads,
                 config,
                 pooler,
+                unusable_files: RefCell::default(),
                 consoles: RefCell::default(),
                 subscriber,
                 started: SystemTime::now(),

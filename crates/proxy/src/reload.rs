@@ -16,7 +16,21 @@ use crate::server::tls::Connector;
 
 /// Reloads everything, or nothing if any file is invalid.
 pub fn reload(reactor: &Rc<Reactor>) -> Result<(), String> {
-    apply(reactor).inspect_err(|why| tracing::warn!(%why, "RELOAD failed; the configuration is unchanged"))
+    let outcome = apply(reactor);
+    report(reactor, "configuration files", outcome.is_ok());
+    outcome.inspect_err(|why| tracing::warn!(%why, "RELOAD failed; the configuration is unchanged"))
+}
+
+/// Records for `tanist status` whether these `files` are in effect.
+fn report(reactor: &Reactor, files: &'static str, are_applied: bool) {
+    reactor.threads.post(0, move |first| {
+        let mut unusable = first.unusable_files.borrow_mut();
+        if are_applied {
+            unusable.remove(files);
+        } else {
+            unusable.insert(files);
+        }
+    });
 }
 
 fn apply(reactor: &Rc<Reactor>) -> Result<(), String> {

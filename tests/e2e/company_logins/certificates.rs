@@ -63,7 +63,9 @@ fn certificate_admits_only_its_own_user_until_it_is_revoked() {
         fs::write(company.ca.join("ca.crl"), "").unwrap();
         company
             .cluster
-            .wait_until("the unusable list", |s| s.problems.iter().any(|p| p.code == "TAN0679"))
+            .wait_until("the unusable list", |s| {
+                ["TAN0679", "TAN0861"].iter().all(|code| s.problems.iter().any(|p| p.code == *code))
+            })
             .await;
         for logged in ["Revoked", "no startup message", "authentication timed out"] {
             wait_until(|| company.proxy_log().contains(logged), logged).await;

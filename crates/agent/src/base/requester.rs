@@ -9,13 +9,15 @@ tokio::task_local! {
     pub static REQUESTER: String;
 }
 
-/// Wraps `change`, unless no request caused it or some members could not read the result.
+/// The requester, unless no request caused this task or some members could not record it.
+pub fn current(state: &ClusterState) -> Option<String> {
+    if state.level < TOKEN_LEVEL { None } else { REQUESTER.try_with(String::clone).ok() }
+}
+
 pub fn attributed(state: &ClusterState, change: Change) -> Change {
-    match REQUESTER.try_with(String::clone) {
-        Ok(requester) if state.level >= TOKEN_LEVEL => {
-            Change::Requested { requester, change: Box::new(change) }
-        }
-        Ok(_) | Err(_) => change,
+    match current(state) {
+        Some(requester) => Change::Requested { requester, change: Box::new(change) },
+        None => change,
     }
 }
 

@@ -97,6 +97,8 @@ pub struct SharedSnapshot {
     pub(crate) checkup: Mutex<Option<Box<Checkup>>>,
     /// What those checks have read of this host's certificates.
     pub(crate) expiries: Mutex<Vec<FileExpiry>>,
+    /// Why the API does not use one of its files.
+    pub(crate) api_file_problem: Mutex<Option<String>>,
     pub(crate) subscribers: OnceLock<Subscribers>,
     observed: RwLock<Option<(FleetObservation, Ages, Instant)>>,
 }

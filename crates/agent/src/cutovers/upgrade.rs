@@ -23,6 +23,7 @@ use crate::backups;
 use crate::backups::service::BackupService;
 use crate::base::clock;
 use crate::base::context::AgentContext;
+use crate::base::requester::REQUESTER;
 use crate::rpc::{
     CallResult, CutoverCall, PeerCall, SLOW_CALL_LIMIT, UpgradeCall, call_other_member, to_answer,
 };
@@ -61,6 +62,10 @@ impl UpgradeService {
             UpgradeCall::Start(id) => {
                 let checks = self.find_check(id).map_err(text)?;
                 to_answer(checks.start_upgrade().await.map_err(text)?)
+            }
+            UpgradeCall::StartFor(id, requester) => {
+                let checks = self.find_check(id).map_err(text)?;
+                to_answer(REQUESTER.scope(requester, checks.start_upgrade()).await.map_err(text)?)
             }
             UpgradeCall::CheckHost { check, plan, needs } => {
                 to_answer(self.poll_host(check, plan, *needs).await)

@@ -11,6 +11,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio_rustls::TlsAcceptor;
 
+use crate::base::snapshot::SharedSnapshot;
 use crate::security::secrets;
 
 /// How often the API's certificate and read-only token files are reloaded.
@@ -41,8 +42,9 @@ impl ApiCredentials {
     }
 
     /// Reloads the configured files periodically.
-    pub async fn follow(self: Arc<Self>) {
+    pub async fn follow(self: Arc<Self>, shared: Arc<SharedSnapshot>) {
         while self.config.cert.is_some() || self.config.read_token_file.is_some() {
+            *shared.api_file_problem.lock() = self.problem();
             tokio::time::sleep(RELOAD_INTERVAL).await;
             let credentials = self.clone();
             let _ = tokio::task::spawn_blocking(move || credentials.reload()).await;

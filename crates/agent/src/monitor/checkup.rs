@@ -57,16 +57,17 @@ pub async fn run(config: HostConfig, local: Arc<LocalServer>, shared: Arc<Shared
         let mut checkup = examine(config.name.as_str(), &own, &shared.snapshot());
         checkup.libraries.extend(extensions.libraries().into_iter().take(LIBRARIES_MAX));
         checkup.problems.extend(initial_keys.check(&config, &shared.state()).await);
-        checkup.problems.extend(block_in_place(|| unusable_file(&config)));
+        checkup.problems.extend(block_in_place(|| unusable_file(&config, &shared)));
         *shared.checkup.lock() = Some(Box::new(checkup));
     }
 }
 
 /// A revocation or a new certificate has no effect while its file is refused.
-fn unusable_file(config: &HostConfig) -> Option<ReportedProblem> {
+fn unusable_file(config: &HostConfig, shared: &SharedSnapshot) -> Option<ReportedProblem> {
+    let why = server_tls::problem(config).or_else(|| shared.api_file_problem.lock().clone())?;
     Some(ReportedProblem {
         code: "TAN0679".into(),
-        what: format!("{} cannot use a certificate file ({})", config.name, server_tls::problem(config)?),
+        what: format!("{} cannot use a certificate or token file ({why})", config.name),
         advice: "Correct the file; the agent reloads it within seconds".into(),
     })
 }

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::member;
+use super::{member, report};
 use crate::base::RunError;
 use crate::client::tls::TlsTerminator;
 use crate::config::settings::ClientTls;
@@ -11,6 +11,7 @@ use crate::config::types::ClientCertMode;
 use crate::reactor::Reactor;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const FILES: &str = "certificates and revocation lists";
 
 /// Loads the TLS configuration at startup. A member's proxy starts without client certificates if their files
 /// are unusable, so that its other clients are served.
@@ -34,7 +35,10 @@ pub(crate) async fn follow(reactor: Rc<Reactor>) {
     let mut seen = Vec::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let Some(tls) = reactor.config.tls.clone().filter(|tls| tls.client_ca.is_some()) else { continue };
+        let Some(tls) = reactor.config.tls.clone().filter(|tls| tls.client_ca.is_some()) else {
+            report(&reactor, FILES, true);
+            continue;
+        };
         let (known, config) = (std::mem::take(&mut seen), std::ptr::from_ref(&reactor.config.tls));
         // The files may be large, or on a disk that hangs, and this thread serves clients.
         let read = tokio::task::spawn_blocking(move || {
@@ -48,6 +52,9 @@ pub(crate) async fn follow(reactor: Rc<Reactor>) {
             continue;
         }
         seen = contents;
+        if let Some(outcome) = &loaded {
+            report(&reactor, FILES, outcome.is_ok());
+        }
         match loaded {
             Some(Ok(tls)) => reactor
                 .threads

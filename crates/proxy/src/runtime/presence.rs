@@ -86,6 +86,7 @@ async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {
         pools.iter().filter_map(|pool| pool.timeouts.get().query).chain(config.timeouts.query);
     let hold = query_timeouts.fold(config.hold.timeout.min(config.timeouts.client_login), Ord::min);
     all.hold_ms = u64::try_from(hold.as_millis()).ok();
+    all.unusable_files = reactor.unusable_files.borrow().iter().map(ToString::to_string).collect();
     all.trouble = reactor.pooler.primary_outage();
     (all.follows_settings, all.settings_pending) = (member::is_member(), member::pending());
     let number = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);

@@ -4,6 +4,7 @@ use api::requests::CommandOutcome;
 use api::upgrade::{ExtensionUpdate, StartUpgradeBody, UpgradeBody, UpgradeCheck};
 use serde::de::DeserializeOwned;
 
+use crate::base::requester;
 use crate::cutovers::{calls, plan};
 use crate::http::ApiState;
 use crate::http::reply::{
@@ -37,7 +38,12 @@ pub(crate) async fn start_upgrade(
     api: ApiState,
     request: Request<StartUpgradeBody>,
 ) -> HttpResult<UpgradeCheck> {
-    ask_primary(&api, UpgradeCall::Start(request.required_body(SEE_REFERENCE)?.check)).await
+    let check = request.required_body(SEE_REFERENCE)?.check;
+    let call = match requester::current(&api.store.state()) {
+        Some(requester) => UpgradeCall::StartFor(check, requester),
+        None => UpgradeCall::Start(check),
+    };
+    ask_primary(&api, call).await
 }
 
 pub(crate) async fn list_extension_updates(api: ApiState, _: Request) -> HttpResult<Vec<ExtensionUpdate>> {
