@@ -2,7 +2,7 @@
 # The longer scripts are in tools/.
 
 # soak-fuzz is last, because it saves a failing input in the work tree, after which nothing is recorded.
-SOAK = soak-simulator soak-conformance soak-proxy soak-versions soak-e2e soak-life soak-guides soak-containers soak-rds soak-packages soak-fuzz
+SOAK = soak-simulator soak-conformance soak-proxy soak-applications soak-versions soak-e2e soak-life soak-guides soak-containers soak-rds soak-packages soak-fuzz
 # Each of these runs the recipe run-TARGET, and records the result in docs/internals/soak.md.
 RECORDED = $(SOAK) test-kubernetes test-arm64
 
@@ -81,6 +81,11 @@ run-soak-proxy: ## compare the proxy with a direct connection on random workload
 	@$(ON_DISK) cargo test --locked --package proxy --test differential -- --nocapture
 	@bin=$$(tools/postgresql 18) && TANIST_DIFFERENTIAL_BIN="$$bin" \
 		$(ON_DISK) cargo test --locked --package proxy --test differential -- --nocapture
+
+run-soak-applications: ## take Gitea, Synapse, Prefect and a PDO client through a switchover and a failover
+	@tools/install applications
+	@[ -n "$$TANIST_BINARY" ] || cargo build --locked --quiet --package tanist
+	@$(ON_DISK) tests/applications/run
 
 run-soak-versions: ## run clusters on PostgreSQL 11 to 18
 	@tools/install test-all
