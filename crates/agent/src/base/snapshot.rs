@@ -135,6 +135,13 @@ impl SharedSnapshot {
         Arc::new(old)
     }
 
+    /// Waits briefly until the primary's report lists a standby that has just connected, so that a planned operation
+    /// is not refused on a cluster that `status` already shows as settled.
+    pub(crate) async fn wait_for_primary_report(&self) {
+        const LIMIT: Duration = Duration::from_secs(1);
+        self.wait_for(LIMIT, |snapshot| !snapshot.forecast_input().primary_lacks_a_standby()).await;
+    }
+
     /// Returns the first snapshot that satisfies `holds`, or the current one after `limit`.
     pub async fn wait_for(&self, limit: Duration, holds: impl Fn(&Snapshot) -> bool) -> Arc<Snapshot> {
         let (until, mut snapshots) = (tokio::time::Instant::now() + limit, self.snapshots());

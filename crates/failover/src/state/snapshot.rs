@@ -24,6 +24,24 @@ impl<'a> ClusterSnapshot<'a> {
         self.reports.get(node).filter(|(_, age)| *age < ALIVE_MS).map(|(report, _)| report)
     }
 
+    /// Whether the primary's report lacks a standby that is synchronous or says that it streams from the primary. The
+    /// cluster state and the reports travel separately, so that report can be the oldest of the three.
+    #[must_use]
+    pub fn primary_lacks_a_standby(&self) -> bool {
+        let Some(primary) = &self.state.leadership.leader else { return false };
+        let Some(leading) = self.alive(&primary.node).and_then(|report| report.leading.as_ref()) else {
+            return false;
+        };
+        self.state.member_ids().any(|(member, _)| {
+            let Some(server) = self.alive(&member.node).and_then(|report| report.server.as_ref()) else {
+                return false;
+            };
+            let streams = server.streaming.is_some() && server.upstream.as_ref() == Some(&primary.node);
+            let is_expected = member != *primary && (streams || self.state.is_in_rules(&member));
+            is_expected && self.is_reachable(&member) && !leading.hears(&member, u64::MAX)
+        })
+    }
+
     /// The age of the last report from `node`, in milliseconds.
     pub(crate) fn age(&self, node: &NodeId) -> Option<u64> {
         self.reports.get(node).map(|(_, age)| *age)

@@ -271,3 +271,21 @@ fn switchover_forecast_judges_lag_by_the_time_to_replay_it() {
         assert_eq!(patient.is_ok(), is_accepted || rate_mb > 0);
     }
 }
+
+#[test]
+fn a_report_of_the_primary_that_predates_a_standbys_return_is_recognized() {
+    let is_outdated = |fixture: &OperationsFixture| {
+        ClusterSnapshot { state: &fixture.state, reports: &fixture.reports }.primary_lacks_a_standby()
+    };
+    let mut fixture = OperationsFixture::new();
+    assert!(!is_outdated(&fixture));
+    fixture.report("n1").leading.as_mut().expect("n1 is the primary").standbys.remove(0);
+    assert!(is_outdated(&fixture), "n2 is synchronous");
+    fixture.state.rules.clear();
+    for (upstream, expected) in [("n3", false), ("n1", true)] {
+        fixture.report("n2").server.as_mut().expect("n2 has a server").upstream = Some(node(upstream));
+        assert_eq!(is_outdated(&fixture), expected, "{upstream}");
+    }
+    fixture.reports.remove(&node("n2"));
+    assert!(!is_outdated(&fixture), "nobody waits for a lost host");
+}

@@ -28,6 +28,7 @@ const CHECK_LIMIT: Duration = Duration::from_secs(3);
 pub(crate) async fn reinit(api: ApiState, node: String, _: Request) -> CommandResult {
     let node = parse_node(&node)?;
     require_membership(&api)?;
+    api.shared.wait_for_primary_report().await;
     let foreseen = forecast::reinit(api.shared.snapshot().forecast_input(), &api.config.name, &node)
         .map_err(forecast_refusal)?;
     check_storage(&api, &node).await?;

@@ -64,6 +64,7 @@ pub(crate) async fn restart(api: ApiState, request: Request<RestartBody>) -> Com
         let apply = plan(&api, at, task.clone(), "");
         return ensure(&api, &request.head, task_goal(&task, at_ms, None), apply).await;
     }
+    api.shared.wait_for_primary_report().await;
     let (falls, keeps_slot, unlogged) = tokio::join!(
         async { leader_first || lowers_a_limit(&api).await },
         has_the_only_slot(&api, &nodes),
@@ -233,6 +234,9 @@ async fn set_maintenance(api: &ApiState, node: &NodeId, asked: &MaintenanceBody)
 
 /// Validates the change, and returns whether a switchover must precede it.
 async fn needs_switchover(api: &ApiState, node: &NodeId, on: bool) -> Result<bool, ForecastError> {
+    if on {
+        api.shared.wait_for_primary_report().await;
+    }
     let snapshot = api.shared.aged();
     let me = &api.config.name;
     if on && forecast::maintenance(snapshot.forecast_input(), node)? {

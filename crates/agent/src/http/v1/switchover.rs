@@ -72,6 +72,7 @@ async fn forecast_switchover(api: &ApiState, asked: &SwitchoverBody) -> HttpResu
             .map(|_| asked.to.as_ref().map_or("the best available standby".to_string(), ToString::to_string))
     } else {
         require_room_for_backlog(api)?;
+        api.shared.wait_for_primary_report().await;
         let snapshot = fan_out::snapshot_with_missing_slots(&api.dispatcher, &api.shared).await;
         forecast::switchover(snapshot.forecast_input(), me, asked.to.as_ref(), asked.grace_ms)
             .map(|n| n.to_string())
