@@ -69,6 +69,9 @@ pub struct ProxyStatus {
     /// When the proxy started, in Unix milliseconds; absent up to release 0.2.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started_ms: Option<u64>,
+    /// The least time that `pool.resolve_autocommit` has recently added to a single write, in milliseconds; absent with few such writes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub write_round_trip_ms: Option<u64>,
 }
 
 /// Clients of one application that are pinned for the same reason.

@@ -87,7 +87,7 @@ const fn check(about: &'static str, needs: Prerequisite, run: fn(&ClusterFacts) 
     Check { about, needs, run }
 }
 
-pub const ALL: [Check; 38] = [
+pub const ALL: [Check; 39] = [
     check("cluster status", Prerequisite::Status, margin::known),
     check("failover candidates", Prerequisite::Status, margin::successor),
     check("spare voters", Prerequisite::Status, margin::voters),
@@ -126,6 +126,7 @@ pub const ALL: [Check; 38] = [
     check("agent versions", Prerequisite::Hosts, versions::agents_and_etcd),
     check("settings pending restart", Prerequisite::Hosts, parameters::pending),
     check("proxies", Prerequisite::Leader, proxies::absent),
+    check("proxy latency", Prerequisite::Leader, proxies::distant),
 ];
 
 /// The host checks that `tanist status` also reports, because they can find critical problems and need no new

@@ -1,7 +1,9 @@
-//! Checks that a proxy exists to route clients to the next primary.
+//! Checks that a proxy exists to route clients to the next primary, and that its distance costs little.
 
 use crate::facts::names;
 use crate::{ClusterFacts, Finding};
+
+const HIGH_ROUND_TRIP_MS: u64 = 5;
 
 pub fn absent(facts: &ClusterFacts) -> Vec<Finding> {
     let proxied = facts.hosts.values().any(|h| !h.checkup.proxies.is_empty());
@@ -29,10 +31,34 @@ pub fn absent(facts: &ClusterFacts) -> Vec<Finding> {
     )]
 }
 
+pub fn distant(facts: &ClusterFacts) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for proxy in &facts.status.proxies {
+        let Some(ms @ HIGH_ROUND_TRIP_MS..) = proxy.write_round_trip_ms else { continue };
+        findings.push(Finding::info(
+            "TAN0791",
+            format!("single writes through proxy {} take a second round trip of {ms} ms", proxy.name),
+            format!("They hold their row locks meanwhile, so one row gets at most {} updates a second.", 1000_u64.div_ceil(ms)),
+            "use a proxy near the primary, or set resolve_autocommit = false for a database or user that can accept an unknown outcome in a failover",
+        ));
+    }
+    findings
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::sample::fires;
+
+    #[test]
+    fn a_slow_second_round_trip_is_reported() {
+        let with = |ms| {
+            let proxy = api::proxies::ProxyStatus { write_round_trip_ms: Some(ms), ..Default::default() };
+            move |f: &mut ClusterFacts| f.status.proxies = vec![proxy.clone()]
+        };
+        let found = fires(distant, "TAN0791", with(80), with(4));
+        assert!(found[0].then.contains("13 updates"), "{found:?}");
+    }
 
     #[test]
     fn direct_clients_without_a_proxy_are_reported() {
