@@ -34,12 +34,14 @@ PORTS = 1 + 2 * len(contenders.ALL)
 # What PostgreSQL runs besides sessions, and sessions that it may see later than we.
 BACKGROUND = 16
 FILES_SPARE = 1_000
+# The parts of bench/everyday.py.
+IN_A_CLUSTER = ["defaults", "catalog"]
 
 
 def options():
     parser = argparse.ArgumentParser(prog="bench/proxy", description=__doc__,
                                      formatter_class=argparse.RawTextHelpFormatter)
-    known = {"contenders": list(contenders.ALL), "measures": [*measures.ALL, *["round-trips"] * (os.geteuid() == 0)]}
+    known = {"contenders": list(contenders.ALL), "measures": [*IN_A_CLUSTER, *measures.ALL, *["round-trips"] * (os.geteuid() == 0)]}
     for what, names in known.items():
         parser.add_argument(f"--{what}", default=",".join(names), help="comma-separated subset of " + ",".join(names))
     parser.add_argument("--base", default="pgbouncer", help="baseline for the ratios")
@@ -204,8 +206,12 @@ def main():
         shutil.rmtree(folder, ignore_errors=True)
     bench.results["minutes"] = (time.monotonic() - began) / 60
     bench.save()
+    everyday, parts = "", [name for name in IN_A_CLUSTER if name in chosen.measures]
+    if parts and chosen.pgbouncer and "tanist" in bench.results["contenders"]:
+        passed = [f"--{name}={getattr(chosen, name)}" for name in ("binary", "pgbouncer", "rounds", "seconds")]
+        everyday = subprocess.check_output([sys.executable, f"{ROOT}/bench/everyday.py", *parts, *passed], text=True)
     with open(chosen.out, "w") as file:
-        file.write(proxy_report.markdown(bench.results))
+        file.write(proxy_report.markdown(bench.results, everyday))
         if "round-trips" in chosen.measures and chosen.pgbouncer and "tanist" in bench.results["contenders"]:
             script = [os.path.join(ROOT, "bench", "round-trips"), "--binary", chosen.binary, "--pgbouncer", chosen.pgbouncer]
             file.write("\n" + subprocess.check_output(script, text=True))
