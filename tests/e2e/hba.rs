@@ -64,6 +64,14 @@ fn proxies_apply_hba_rules_to_the_client_address() {
         let log = || std::fs::read_to_string(&file).unwrap();
         wait_until(|| log().contains("forged"), "the refusal in the log").await;
         assert!(!log().contains("\nforged") && !log().contains('\u{1b}'), "{}", log());
+        tanist(&cluster, &["settings", "set", "proxy.auth.ignore_cluster_hba=true"]);
+        wait_until_async(
+            async || log_in(local, 3, "postgres").await == "admitted",
+            "a proxy without the rules",
+        )
+        .await;
+        tanist(&cluster, &["settings", "set", "proxy.auth.ignore_cluster_hba=false"]);
+        expect(3, "postgres", "rejects connection").await;
         hba(&["catch-all", "on"]);
         expect(3, "postgres", "admitted").await;
         end_without_client_errors(cluster).await;

@@ -44,7 +44,11 @@ fn stalled_readers_bulk_loads_and_standby_queries_do_not_time_out() {
         let (leader, standby) = (cluster.leader().await, cluster.standby().await);
         let exported = tanist(&cluster, &["export", "libpq", "--user", "postgres", "--driver", "libpq"]);
         let proxy = cluster.stage.document().write_url;
-        let urls = [exported.trim(), proxy.as_str()];
+        let bulk = tanist(
+            &cluster,
+            &["export", "libpq", "--proxy", "--bulk", "--user", "postgres", "--driver", "libpq"],
+        );
+        let urls = [exported.trim(), proxy.as_str(), bulk.trim()];
         local_sql(&cluster, &leader, "CREATE TABLE loaded (line text); CREATE TABLE queried ()");
         wait_until_answer(&cluster, &standby, "SELECT count(*) FROM queried", "0").await;
         let on_standby = format!("postgresql://postgres@127.0.0.1:{}/postgres", standby.postgres);
@@ -73,7 +77,7 @@ fn stalled_readers_bulk_loads_and_standby_queries_do_not_time_out() {
         });
         let stalled = "SELECT count(*) FROM pg_stat_activity \
                        WHERE query LIKE 'COPY%' AND wait_event IN ('ClientWrite', 'relation')";
-        wait_until_answer(&cluster, &leader, stalled, "4").await;
+        wait_until_answer(&cluster, &leader, stalled, "6").await;
         locker.batch_execute(&format!("{STALL}; COMMIT")).await.unwrap();
 
         for reader in readers {

@@ -25,7 +25,8 @@ use wire::start::Startup;
 
 use crate::auth::{self, AuthRequest, LoginError, cluster_hba};
 use crate::client::info::ClientInfo;
-use crate::client::login::{self, Login};
+use crate::client::login::Login;
+use crate::client::startup_settings;
 use crate::config::CONSOLE_NAMES;
 use crate::net::buffered::BufferedSocket;
 use crate::net::cancel_key::Owner;
@@ -139,7 +140,8 @@ async fn enter(
     };
     tracing::info!(from = %origin.host_label(), user, may = ?role, "console connection authorized");
     let told = STARTUP_PARAMETERS.map(|(name, value)| (name.to_string(), value.to_string()));
-    let (guard, secret, interrupt) = list(reactor, &user, origin, login::application_name(startup))?;
+    let (guard, secret, interrupt) =
+        list(reactor, &user, origin, startup_settings::application_name(startup))?;
     login.end_login();
     let mut out = Vec::new();
     auth::greeting(&mut out, told.iter().map(|(n, v)| (n, v)), guard.1, &secret);

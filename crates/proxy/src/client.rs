@@ -20,12 +20,14 @@ pub(crate) mod replication;
 mod resolve_commit;
 mod server_loss;
 mod startup_params;
+pub(crate) mod startup_settings;
 mod strict_read;
 mod switchover;
 mod task;
 mod terminated;
 mod timeouts;
 pub(crate) mod tls;
+mod write_latency;
 
 use std::cell::RefCell;
 use std::io;
@@ -33,8 +35,8 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use route::Session;
 use route::session::{ClientStep, CommitOutcome, ConnectionLoss, ServerStep};
-use route::{PoolingMode, SendPlans, Session};
 use wire::back::{Diagnostic, Severity};
 use wire::frame::HEADER_BYTES;
 
@@ -144,32 +146,6 @@ impl Client {
             termination: None,
             moving: None,
             has_tried_move: false,
-        }
-    }
-
-    /// When the client leaves, returns its server connection to the pool, or closes the connection if it
-    /// holds client state. Cancels a running request if that is safe. After a Terminate message the request
-    /// is left to finish, as in PostgreSQL.
-    fn leave(&mut self, cx: &mut Context<'_>) {
-        self.pool.end_reservation(&self.session);
-        let Some(mut server) = self.server.take().filter(|_| self.termination.is_none()) else { return };
-        server.slot.pool.replace_if_last(&self.ctx.pooler, &server);
-        if !self.sent_fatal {
-            let mut out = SendPlans::default();
-            self.session.client_left(&mut out);
-            let _ = server.socket.send(cx, &out.to_server, &[]);
-        }
-        if self.session.is_between() && self.session.pins().is_empty() && server.cancels.get() == 0 {
-            let pool = Rc::clone(&server.slot.pool);
-            if self.session.mode() == PoolingMode::Session {
-                tokio::task::spawn_local(pool.reset(server));
-            } else {
-                pool.give_back(server);
-            }
-        } else if self.session.is_busy() && (self.sent_terminate || !self.session.may_stop()) {
-            tokio::task::spawn_local(server.finish());
-        } else if self.session.is_busy() {
-            cancel::send(server);
         }
     }
 
@@ -312,6 +288,9 @@ impl Client {
         let Some(server) = self.server.as_mut() else { return Ok(()) };
         let mut out = ctx.out.borrow_mut();
         out.clear();
+        if let Some(sent) = server.begin_sent.take() {
+            ctx.write_latency.borrow_mut().record(sent, sent.elapsed());
+        }
         let source = server.conn.socket.input.filled();
         let (bytes, heard) = self.session.back(&mut server.conn.backend, source, &mut out);
         if self.session.take_catalog_change() {
@@ -463,7 +442,10 @@ impl Client {
                     return Ok(());
                 }
                 // The input is processed again after the server's next reply.
-                ClientStep::Wait => return Ok(()),
+                ClientStep::Wait => {
+                    self.sent_terminate = self.socket.input.filled().first() == Some(&wire::front::TERMINATE);
+                    return Ok(());
+                }
                 ClientStep::End => {
                     self.sent_terminate = true;
                     return Err(SessionEnd);
@@ -526,12 +508,16 @@ impl Client {
         let source = self.socket.input.filled();
         let backend = self.server.as_mut().map(|s| &mut s.backend);
         self.session.refuse_pins(self.pool.refuses_pins.get());
+        let was_busy = self.session.is_busy();
         let taken = self.session.front(&mut statement_cache, backend, source, &mut out);
         if let Some(statement) = self.session.take_administration() {
             self.pool.expect_administration(statement);
         }
         let sent = match self.server.as_mut() {
             Some(server) => {
+                if !was_busy && self.session.owes_commit() {
+                    server.begin_sent = Some(Instant::now());
+                }
                 self.fresh &= out.to_server.is_empty() && out.to_client.is_empty();
                 server.socket.send(cx, &out.to_server, source)
             }

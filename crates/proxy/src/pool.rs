@@ -17,7 +17,8 @@ mod last_insert;
 mod lifetime;
 mod limits;
 mod load;
-mod login_check;
+mod login_catalogs;
+pub(crate) mod login_check;
 pub(crate) mod open;
 mod outage;
 pub(crate) mod parameter_cache;
@@ -60,7 +61,7 @@ use crate::config::database::{ReservePool, Retention};
 use crate::config::target::Target;
 use crate::config::timeouts::Timeouts;
 use crate::server::{ConnectError, connect_query, relayed};
-use crate::topology::routing::{RouteRequest, is_same};
+use crate::topology::routing::{RouteRequest, Routing, is_same};
 
 /// The timeout for DISCARD ALL and the `connect_query` that follows it.
 const RESET_TIMEOUT: Duration = Duration::from_secs(5);
@@ -189,7 +190,7 @@ impl Pool {
         }
         let choose = routing.candidates(self.route_request.get()).len() > 1;
         loop {
-            let mut server = match session {
+            let server = match session {
                 Some(session) if self.idle.has_reserved_for(session) => {
                     self.idle.take_reserved(|server| session.is_own(&server.backend))
                 }
@@ -197,20 +198,28 @@ impl Pool {
                 Some(session) => self.idle.best_for(session),
                 None => self.idle.pop(),
             }?;
-            let current = !self.is_retired(&server);
-            if routing.admits(self.route_request.get(), &server.address) && server.is_usable() && current {
-                // The connection is idle, so its next transaction belongs to the current term.
-                server.backend.term = routing.term;
-                server.was_primary = routing
-                    .primary_for(self.route_request.get())
-                    .is_some_and(|primary| is_same(primary, &server.address));
-                server.in_use = Some(LoadGuard::of(&server.load));
+            if let Some(server) = self.check_out(&routing, server) {
                 if choose {
                     ctx.loads.record_choice(&server.load);
                 }
                 return Some(server);
             }
         }
+    }
+
+    /// Marks an idle connection as in use, or closes it if it can no longer be used.
+    #[inline]
+    fn check_out(&self, routing: &Routing, mut server: Box<PooledServer>) -> Option<Box<PooledServer>> {
+        let request = self.route_request.get();
+        if !routing.admits(request, &server.address) || !server.is_usable() || self.is_retired(&server) {
+            return None;
+        }
+        // The connection is idle, so its next transaction belongs to the current term.
+        server.backend.term = routing.term;
+        server.was_primary =
+            routing.primary_for(request).is_some_and(|primary| is_same(primary, &server.address));
+        server.in_use = Some(LoadGuard::of(&server.load));
+        Some(server)
     }
 
     /// Joins the queue. `control` is woken when the waiter has a connection or an error.

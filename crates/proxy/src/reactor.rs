@@ -235,6 +235,8 @@ impl Reactor {
             self.frontend.check_servers();
         }
         self.frontend.end_overdue();
+        // A switchover may have waited for a reservation that has ended.
+        self.frontend.account(0);
         self.frontend.lease.wake_waiters();
         self.pooler.global.capacity_changed.notify_waiters();
         shutdown::advance_shutdown(self);

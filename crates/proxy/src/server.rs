@@ -219,13 +219,19 @@ impl ServerConnection {
     /// Applies a client's settings, unless the connection already has exactly those.
     pub async fn set_up(&mut self, settings: &Arc<Settings>) -> io::Result<()> {
         if self.backend.settings != *settings || self.backend.has_untracked_state() {
-            let base = self.backend.base.as_deref();
-            let first = route::settings::before_encoding(settings, base, false);
-            for query in first.into_iter().chain([route::settings::replace(settings, base, false)]) {
-                self.query(&String::from_utf8_lossy(&query)).await?;
-            }
-            self.backend.settings = settings.clone();
+            self.apply(settings).await?;
         }
+        Ok(())
+    }
+
+    /// Applies a client's settings, which makes the server check them and the role's privileges.
+    pub async fn apply(&mut self, settings: &Arc<Settings>) -> io::Result<()> {
+        let base = self.backend.base.as_deref();
+        let first = route::settings::before_encoding(settings, base, false);
+        for query in first.into_iter().chain([route::settings::replace(settings, base, false)]) {
+            self.query(&String::from_utf8_lossy(&query)).await?;
+        }
+        self.backend.settings = settings.clone();
         Ok(())
     }
 

@@ -68,6 +68,10 @@ pub struct Backend {
     pub(crate) untracked: UntrackedState,
     /// The role that `ALTER ROLE` or `ALTER DATABASE` selects at login, if any.
     pub default_role: Option<String>,
+    /// Their value of [`crate::settings::RESOLVE_AUTOCOMMIT`], if any.
+    pub default_resolve_autocommit: Option<bool>,
+    /// An event trigger ran at login, and nothing but a new login runs it again.
+    pub has_login_trigger: bool,
     /// The connection's default `search_path`, once it is known.
     pub(crate) default_search_path: Option<Vec<u8>>,
     /// The memory address of the client `Statement` that is the server's current unnamed statement, or 0 if
@@ -95,6 +99,8 @@ impl Backend {
             may_release_all: false,
             untracked: UntrackedState::default(),
             default_role: None,
+            default_resolve_autocommit: None,
+            has_login_trigger: false,
             default_search_path: None,
             unnamed: 0,
             prepared: BTreeMap::new(),

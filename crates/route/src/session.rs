@@ -59,7 +59,7 @@ use state::{
 
 pub use loss::{CommitOutcome, ConnectionLoss, LossAction};
 pub use message::{ClientStep, ReadProgress, ServerStep};
-pub use sequences::SequenceUse;
+pub use sequences::{FollowUp, SequenceUse};
 pub use server::WHOLE_BYTES;
 pub use state::{BARRIER, RETRY_BYTES_MAX, XID_FUNCTION, is_spent};
 

@@ -23,14 +23,33 @@ pub(crate) const OWN_TRANSACTION: &str = "SET TRANSACTION ISOLATION LEVEL READ C
 /// The setting that makes a client read-only on a primary.
 pub const READ_ONLY: &str = "default_transaction_read_only";
 
+/// Setting this calls `setseed`, which no RESET undoes.
+pub const SEED: &str = "seed";
+
+/// If this is off, the session's single writes take one round trip, and their outcome is not looked up.
+pub const RESOLVE_AUTOCOMMIT: &str = "tanist_proxy.resolve_autocommit";
+
 /// The current role. It decides which other settings may be changed.
-pub(crate) const ROLE: &str = "role";
+pub const ROLE: &str = "role";
 /// The value of `ROLE` that selects the session user.
 pub const NO_ROLE: &str = "none";
 
 /// Settings whose value is a list of identifiers, which SET quotes one by one.
 const IDENTIFIER_LISTS: [&str; 4] =
     ["search_path", "temp_tablespaces", "session_preload_libraries", "local_preload_libraries"];
+
+/// Reads the usual spellings of a Boolean setting.
+#[must_use]
+pub fn parse_bool(value: &str) -> Option<bool> {
+    let is_one_of = |words: [&str; 6]| words.iter().any(|word| word.eq_ignore_ascii_case(value));
+    if is_one_of(["on", "true", "t", "yes", "y", "1"]) {
+        Some(true)
+    } else if is_one_of(["off", "false", "f", "no", "n", "0"]) {
+        Some(false)
+    } else {
+        None
+    }
+}
 
 /// Returns whether the two maps are equal. If they are, both `Arc`s are set to the one with the lower
 /// address. Equal maps thus end up sharing one allocation, and can then be compared by pointer.

@@ -17,6 +17,7 @@ mod reads;
 mod source;
 mod tokens;
 
+pub(crate) use assignment::changes_any;
 pub use assignment::{
     Assignment, assignments, can_track, custom_settings, is_input_setting, may_change_input,
 };

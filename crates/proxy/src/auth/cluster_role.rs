@@ -17,8 +17,7 @@ pub(super) async fn look_up(
     verifiers: &VerifierCache,
     user: &str,
 ) -> Result<RoleLogin, LoginError> {
-    let primary = auth.pooler.routing.borrow().primary.clone();
-    if let Some(agent) = primary.and_then(|primary| auth.pooler.dialer.agent_of(&primary)) {
+    if let Some(agent) = auth.pooler.primary_agent() {
         Box::pin(verifiers.refresh(user, agent)).await;
     }
     // Give up just before the login timeout, so that the client gets the specific error.

@@ -62,9 +62,8 @@ pub async fn check(
 
 /// While there is a primary, waits for its verifier. A cached one, or a standby's, could predate the termination.
 async fn refresh_verifier(auth: &Authenticator, verifiers: &VerifierCache, user: &str) {
-    let primary_agent = || auth.pooler.dialer.agent_of(auth.pooler.routing.borrow().primary.as_ref()?);
     let began = Instant::now();
-    while let Some(agent) = primary_agent() {
+    while let Some(agent) = auth.pooler.primary_agent() {
         verifiers.refresh(user, agent).await;
         if verifiers.was_fetched_since(user, began) {
             return;

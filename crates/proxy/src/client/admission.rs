@@ -92,8 +92,7 @@ fn present(
 pub async fn reinstate_if_current(ctx: &PoolContext, pool: &Pool, credential: &ServerCredential) {
     let retired = pool.share.credential.lock().retired().cloned();
     let Some(retired) = retired.filter(|retired| **retired == *credential) else { return };
-    let agent = ctx.routing.borrow().primary.as_ref().and_then(|primary| ctx.dialer.agent_of(primary));
-    let (Some(identity), Some(agent)) = (ctx.dialer.identity.clone(), agent) else { return };
+    let (Some(identity), Some(agent)) = (ctx.dialer.identity.clone(), ctx.primary_agent()) else { return };
     let role = Box::pin(role_lookup::once(identity, agent, pool.key.user.clone())).await;
     if role.is_ok_and(|role| credential.fits(&role)) {
         pool.share.credential.lock().reinstate(&retired);

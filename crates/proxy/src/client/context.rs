@@ -12,6 +12,7 @@ use route::{SendPlans, SessionOptions, StatementCache};
 use super::global::GlobalClients;
 use super::info::ClientInfo;
 use super::tls::TlsTerminator;
+use super::write_latency::WriteLatency;
 use crate::auth::{Authenticator, LoginError};
 use crate::base::control::{ClientControl, ClientSignal};
 use crate::base::stats::ProxyCounters;
@@ -45,6 +46,7 @@ pub struct ClientContext {
     /// This thread's clients, by the process ID in their cancel keys.
     pub clients: RefCell<BTreeMap<u32, ClientEntry>>,
     pub counters: ProxyCounters,
+    pub write_latency: RefCell<WriteLatency>,
     pub statement_cache: RefCell<StatementCache>,
     /// Makes strict reads wait while the proxy has no read lease for the current term.
     pub lease: LeaseGate,
@@ -108,6 +110,7 @@ impl ClientContext {
             tls: RefCell::new(tls),
             clients: RefCell::default(),
             counters: ProxyCounters::default(),
+            write_latency: RefCell::default(),
             statement_cache: RefCell::new(statement_cache),
             lease: LeaseGate::default(),
             busy: Cell::new(0),
@@ -131,7 +134,8 @@ impl ClientContext {
     /// switchover, reports this thread as drained.
     pub fn account(&self, change: isize) {
         self.busy.set(self.busy.get().saturating_add_signed(change));
-        if self.busy.get() == 0 && self.pooler.routing.borrow().holding {
+        let awaits_last_value = || self.pooler.pools().iter().any(|pool| pool.awaits_last_value());
+        if self.busy.get() == 0 && self.pooler.routing.borrow().holding && !awaits_last_value() {
             self.report_drained(true);
         }
     }

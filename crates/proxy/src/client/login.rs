@@ -4,9 +4,9 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use route::Session;
 use route::login::Verification;
-use route::read_after::READ_AFTER;
-use route::{Session, Settings};
+use route::settings::RESOLVE_AUTOCOMMIT;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 use wire::back::Diagnostic;
@@ -15,12 +15,13 @@ use wire::start::{Startup, Version, negotiate};
 use super::admission::{Admission, reinstate_if_current};
 use super::context::{ClientContext, ClientEntry, ClientSlot};
 use super::info::ClientInfo;
-use super::startup_params::{HEARTBEAT, RESOLVE_AUTOCOMMIT, take_switch};
+use super::startup_params::{HEARTBEAT, switch};
+use super::startup_settings::{self, APPLICATION_NAME, add_host, login_parameters};
 use super::task::ClientTask;
 use super::{CLOSE_TIMEOUT, Client, startup_params};
 use crate::auth::cluster_hba::HbaVerdict;
 use crate::auth::recheck::Evidence;
-use crate::auth::{self, AuthRequest, LoginError, cluster_role, delegated, known_code};
+use crate::auth::{self, AuthRequest, LoginError, cluster_role, delegated};
 use crate::base::control::ClientControl;
 use crate::base::stats::{TICK, count};
 use crate::config::settings::ClientTls;
@@ -28,15 +29,9 @@ use crate::config::target::Target;
 use crate::net::buffered::BufferedSocket;
 use crate::net::cancel_key::{self, Owner};
 use crate::net::origin::Origin;
-use crate::pool::parameter_cache::ServerParameters;
 use crate::pool::{Pool, PoolKey};
-use crate::server::{QueryError, credential};
+use crate::server::credential;
 use crate::topology::routing::RouteRequest;
-
-const APPLICATION_NAME: &str = "application_name";
-
-/// The maximum number of server connections on which a login tries to apply the startup settings.
-const TRIES_MAX: u32 = 50;
 
 pub(crate) type ClientHandles = (Rc<ClientControl>, Rc<ClientInfo>);
 
@@ -58,7 +53,7 @@ impl Login<'_> {
             Ok((pool, session, handles, admission, slot)) => {
                 // Spawn a new task, so that an idle client does not keep the large login future alive.
                 let client = Client::new(self.ctx.clone(), pool, socket, session, handles, admission);
-                tokio::task::spawn_local(ClientTask { client, ends: None, _slot: slot });
+                tokio::task::spawn_local(ClientTask::new(client, slot));
             }
             Err(error) => close_with(&mut socket, &error).await,
         }
@@ -96,10 +91,11 @@ impl Login<'_> {
             user.truncate(auth::cluster_hba::truncated(&user).len());
         }
         self.ctx.has_slot(false)?;
-        let mut settings = settings(startup)?;
+        let mut settings = startup_settings::parse(startup)?;
         let asked = startup_params::take(&mut settings)?;
-        let heartbeats = take_switch(&mut settings, HEARTBEAT)? == Some(true);
-        let may_resolve = take_switch(&mut settings, RESOLVE_AUTOCOMMIT)? != Some(false);
+        let heartbeats = switch(&settings, HEARTBEAT)? == Some(true);
+        settings.remove(HEARTBEAT);
+        switch(&settings, RESOLVE_AUTOCOMMIT)?;
         let (name, by_name) = self.ctx.config.resolve_database(&database);
         let target = asked.or(by_name).unwrap_or(self.target);
         let request = AuthRequest { origin, user: &user, database: name, target };
@@ -109,10 +105,11 @@ impl Login<'_> {
         if self.ctx.config.application_name_add_host {
             add_host(&mut settings, origin);
         }
-        let settings = Arc::new(settings);
         let admission = async {
             let (pool, admission) = self.authenticate(socket, request).await?;
-            login_parameters(&pool, &settings).await.map(|parameters| (pool, admission, parameters))
+            login_parameters(&self.ctx.pooler, &pool, &mut settings)
+                .await
+                .map(|parameters| (pool, admission, parameters))
         };
         let route_request = RouteRequest::of(&self.ctx.config, name, target);
         let (pool, admission, parameters) = tokio::select! {
@@ -126,9 +123,8 @@ impl Login<'_> {
         let mut out = Vec::new();
         auth::greeting(&mut out, parameters.iter(), handles.1.id, &secret);
         socket.write_all(&out).await?;
-        let mut options = self.ctx.session_options(&pool.key.database, &pool.key.user);
-        options.settle_autocommit &= may_resolve;
-        let mut session = Session::new(options, settings, parameters);
+        let options = self.ctx.session_options(&pool.key.database, &pool.key.user);
+        let mut session = Session::new(options, Arc::new(settings), parameters);
         if self.ctx.config.pool.track_functions {
             session.track_functions(pool.functions.clone());
         }
@@ -285,100 +281,4 @@ pub(crate) fn names(startup: &Startup) -> Result<(String, String), LoginError> {
         (Ok(user), Ok(database)) => Ok((user, database)),
         _ => Err(LoginError::new("22021", "user or database name is not valid UTF-8")),
     }
-}
-
-/// Parses the session settings in the client's startup message.
-fn settings(startup: &Startup) -> Result<Settings, LoginError> {
-    let pairs = startup.settings().map_err(|e| LoginError::Rejected(e.sqlstate(), e.to_string()))?;
-    let mut settings = Settings::new();
-    for pair in pairs {
-        let text = |b| {
-            String::from_utf8(b).map_err(|_| LoginError::new("22021", "startup parameter is not valid UTF-8"))
-        };
-        let name = text(pair.name)?;
-        let lower = name.to_ascii_lowercase();
-        settings.insert(canonical(&lower).to_string(), text(pair.value)?);
-    }
-    Ok(settings)
-}
-
-/// Appends the client's address in PgBouncer's format. The name is shortened, so that the server keeps the address.
-fn add_host(settings: &mut Settings, origin: &Origin) {
-    const NAME_BYTES_MAX: usize = 63;
-    let suffix =
-        format!(" - {}", origin.addresses.0.map_or("unix".to_string(), |address| address.to_string()));
-    let given = settings.get(APPLICATION_NAME).map_or("app", String::as_str);
-    // PostgreSQL 16 and later expand any other byte to four.
-    let printable = given.chars().map(|c| if c.is_ascii_graphic() || c == ' ' { c } else { '?' });
-    let name: String = printable.take(NAME_BYTES_MAX.saturating_sub(suffix.len())).collect();
-    settings.insert(APPLICATION_NAME.to_string(), name + &suffix);
-}
-
-/// The startup `application_name`; empty if it is missing or the settings are malformed.
-pub(crate) fn application_name(startup: &Startup) -> String {
-    let own = settings(startup).ok().and_then(|mut settings| settings.remove(APPLICATION_NAME));
-    own.unwrap_or_default()
-}
-
-/// Restores the capitalization with which PostgreSQL reports a setting's name.
-fn canonical(lower: &str) -> &str {
-    match lower {
-        "datestyle" => "DateStyle",
-        "intervalstyle" => "IntervalStyle",
-        "timezone" => "TimeZone",
-        other => other,
-    }
-}
-
-/// The ParameterStatus values for a client with these startup settings. New settings are first tried on a
-/// server, which validates them and reports their canonical form.
-async fn login_parameters(pool: &Rc<Pool>, settings: &Settings) -> Result<ServerParameters, LoginError> {
-    let mut tried = settings.clone();
-    // Leave `application_name` out of the cache key: any value is valid, and it varies between clients.
-    let name = tried.remove(APPLICATION_NAME);
-    // Leave `tanist.read_after` out of the cache key too: it is already validated, and changes constantly.
-    tried.remove(READ_AFTER);
-    // Check that the role can log in. Skip this if the pool has no server connection and no cached
-    // parameters, because `try_settings` below then logs in anyway.
-    if pool.share.taken() > 0 || pool.share.parameters.get(&tried).is_some() {
-        pool.check_login().await.map_err(|r| LoginError::Rejected(known_code(&r.code), r.message))?;
-    }
-    let known = pool.share.parameters.get(&tried);
-    let parameters = match known {
-        Some(known) => known,
-        None => try_settings(pool, tried).await?,
-    };
-    let Some(name) = name.filter(|name| parameters.get(APPLICATION_NAME) != Some(name)) else {
-        return Ok(parameters);
-    };
-    let mut parameters = (*parameters).clone();
-    parameters.insert(APPLICATION_NAME.to_string(), name);
-    Ok(Arc::new(parameters))
-}
-
-async fn try_settings(pool: &Rc<Pool>, settings: Settings) -> Result<ServerParameters, LoginError> {
-    let settings = Arc::new(settings);
-    let mut tries = 0;
-    let server = loop {
-        let mut server =
-            pool.get().await.map_err(|r| LoginError::Rejected(known_code(&r.code), r.message))?;
-        let Err(why) = server.set_up(&settings).await else { break server };
-        let Some(error) = QueryError::of(&why) else {
-            return Err(LoginError::Rejected(
-                "08006",
-                format!("server connection was lost during login: {why}"),
-            ));
-        };
-        tries += 1;
-        if tries < TRIES_MAX && route::session::is_spent(&error.code, &error.message) {
-            continue;
-        }
-        let denied = LoginError::Rejected(known_code(&error.code), error.message.clone());
-        pool.give_back(server);
-        return Err(denied);
-    };
-    let reported = server.backend.reported.clone();
-    pool.give_back(server);
-    pool.share.parameters.learn(settings, reported.clone());
-    Ok(reported)
 }

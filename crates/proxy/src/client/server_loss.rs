@@ -63,6 +63,8 @@ impl Client {
                 let _ = self.socket.poll_drain(cx);
                 return Err(SessionEnd);
             }
+            // The application has given up, and may have repeated the request on another connection.
+            LossAction::Retry if self.sent_terminate => return Err(SessionEnd),
             LossAction::Retry => self.socket.input.prepend(&self.session.take_retry()),
             LossAction::ResolveCommit(xid) => {
                 self.commit_lookup =

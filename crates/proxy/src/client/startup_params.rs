@@ -17,16 +17,12 @@ pub const TARGET: &str = "tanist.target";
 /// proxies reject unknown parameters with that prefix.
 pub const HEARTBEAT: &str = "tanist_proxy.heartbeat";
 
-/// With `off`, the session's single writes take one round trip, and their outcome is not looked up.
-pub const RESOLVE_AUTOCOMMIT: &str = "tanist_proxy.resolve_autocommit";
-
-/// Removes a parameter from the settings, and returns whether it was `on`.
-pub fn take_switch(settings: &mut Settings, name: &str) -> Result<Option<bool>, LoginError> {
-    match settings.remove(name).as_deref() {
-        Some("on") => Ok(Some(true)),
-        Some("off") => Ok(Some(false)),
-        None => Ok(None),
-        Some(other) => Err(invalid(name, other, "Available values: on, off.")),
+/// Validates and reads a Boolean parameter.
+pub fn switch(settings: &Settings, name: &str) -> Result<Option<bool>, LoginError> {
+    let Some(value) = settings.get(name) else { return Ok(None) };
+    match route::settings::parse_bool(value) {
+        None => Err(invalid(name, value, "Available values: on, off.")),
+        choice => Ok(choice),
     }
 }
 

@@ -154,6 +154,11 @@ impl PoolContext {
         }
     }
 
+    /// The address of the primary's agent, if it is reachable.
+    pub fn primary_agent(&self) -> Option<String> {
+        self.dialer.agent_of(self.routing.borrow().primary.as_ref()?)
+    }
+
     /// Replaces the connector for `[server_tls]`. If it differs, existing connections are closed when they are free.
     pub fn set_fixed_tls(&self, new: Option<Connector>) {
         let old = self.dialer.fixed_tls.replace(new);

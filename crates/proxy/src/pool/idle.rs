@@ -50,6 +50,10 @@ impl IdleServers {
         self.reserved.borrow().iter().any(|server| session.is_own(&server.backend))
     }
 
+    pub fn has_reserved(&self) -> bool {
+        !self.reserved.borrow().is_empty()
+    }
+
     pub fn take_reserved(&self, which: impl Fn(&PooledServer) -> bool) -> Option<Box<PooledServer>> {
         self.reserved.borrow_mut().extract_if(.., |server| which(server)).next()
     }

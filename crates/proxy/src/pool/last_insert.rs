@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
 use route::Session;
-use route::session::SequenceUse;
+use route::session::{FollowUp, SequenceUse};
 
 use super::Pool;
 use super::context::PoolContext;
@@ -26,6 +26,7 @@ impl Pool {
     ) {
         let credits = &self.share.reservation_credits;
         if sequences.has_read_earlier {
+            self.share.reads_last_values.store(true, Ordering::Relaxed);
             credits.fetch_add(CREDITS_PER_CALL, Ordering::Relaxed);
             credits.fetch_min(CREDITS_MAX, Ordering::Relaxed);
             server.reserved_until = None;
@@ -46,12 +47,32 @@ impl Pool {
     #[inline]
     pub fn try_get_for(self: &Rc<Self>, session: &Session, request: &[u8]) -> Option<Box<PooledServer>> {
         if self.idle.has_reserved_for(session) {
-            if session.follows_up_on_insert(request) {
-                return self.take_idle(Some(session));
+            let reserved = match session.follows_up_on_insert(request) {
+                FollowUp::Likely if self.awaits_last_value() => self.take_reserved_despite_hold(session),
+                FollowUp::Likely | FollowUp::Possible => self.take_idle(Some(session)),
+                FollowUp::No => None,
+            };
+            if reserved.is_some() {
+                return reserved;
             }
             self.end_reservation(session);
         }
         self.try_get(Some(session))
+    }
+
+    /// Whether a switchover should wait, because a client is about to ask for a value that only the old primary has.
+    pub fn awaits_last_value(&self) -> bool {
+        self.idle.has_reserved() && self.share.reads_last_values.load(Ordering::Relaxed)
+    }
+
+    fn take_reserved_despite_hold(&self, session: &Session) -> Option<Box<PooledServer>> {
+        let ctx = self.context()?;
+        let routing = ctx.routing.borrow();
+        if self.paused.get() || routing.handover.as_ref().is_some_and(|handover| handover.quiesced) {
+            return None;
+        }
+        let server = self.idle.take_reserved(|server| session.is_own(&server.backend))?;
+        self.check_out(&routing, server)
     }
 
     pub fn end_reservation(self: &Rc<Self>, session: &Session) {

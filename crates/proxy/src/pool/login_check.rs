@@ -13,8 +13,9 @@ use cluster::Time;
 use route::budget::ServerUsage;
 use tokio::time::{timeout, timeout_at};
 
-use super::access::{CatalogSnapshot, SessionFingerprint};
+use super::access::CatalogSnapshot;
 use super::context::PoolContext;
+use super::login_catalogs::{CATALOGS, LoginCatalogs};
 use super::pooled::PooledServer;
 use super::{Pool, budget};
 use crate::server::login::{LoginRequest, unreachable_at};
@@ -32,29 +33,8 @@ const NEARLY_FULL_PERCENT: i64 = 80;
 /// The end of PostgreSQL's message for a role with NOLOGIN.
 const NO_LOGIN: &str = "is not permitted to log in";
 
-/// Reads the login privileges, settings and connection usage for the session's role and database; returns no
-/// row if the role was dropped.
-///
-/// The session may still have the role, `search_path` and encoding of its last client. Only the last two
-/// columns depend on those, and they are used only on new connections.
-const CATALOGS: &str = "SELECT d.oid, r.rolcanlogin, d.datallowconn, \
-    pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), \
-    r.oid, pg_catalog.hashname(r.rolname), \
-    (SELECT pg_catalog.sum(pg_catalog.hashtext(s::pg_catalog.text)) FROM pg_catalog.pg_db_role_setting s \
-    WHERE (s.setdatabase OPERATOR(pg_catalog.=) d.oid OR s.setdatabase OPERATOR(pg_catalog.=) '0') \
-    AND (s.setrole OPERATOR(pg_catalog.=) r.oid OR s.setrole OPERATOR(pg_catalog.=) '0')), \
-    (SELECT pg_catalog.concat_ws(' ', pg_catalog.count(b.datid), pg_catalog.current_setting('max_connections'), \
-    pg_catalog.count(*) FILTER (WHERE b.usesysid OPERATOR(pg_catalog.=) r.oid), r.rolconnlimit, \
-    pg_catalog.count(*) FILTER (WHERE b.datid OPERATOR(pg_catalog.=) d.oid), d.datconnlimit) \
-    FROM pg_catalog.pg_stat_get_activity(NULL) b), \
-    pg_catalog.has_function_privilege('pg_catalog.pg_advisory_unlock_all()', 'EXECUTE'), \
-    pg_catalog.current_setting('role') \
-    FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid()) a \
-    JOIN pg_catalog.pg_database d ON d.oid OPERATOR(pg_catalog.=) a.datid \
-    JOIN pg_catalog.pg_roles r ON r.oid OPERATOR(pg_catalog.=) a.usesysid";
-
 /// The rows of a query result, as text.
-pub(super) type Rows = Vec<Vec<Option<String>>>;
+pub(crate) type Rows = Vec<Vec<Option<String>>>;
 
 impl Pool {
     /// Checks that the server would accept a new client of this pool. The last known result is used while the pool
@@ -123,7 +103,14 @@ impl Pool {
         tokio::task::spawn_local(async move {
             let generation = server.slot.shared.as_ref().map_or(0, |slot| slot.generation);
             let answer = pool.query_idle(&ctx, &mut server, CATALOGS).await;
-            let changed = matches!(&answer, Ok(Some(rows)) if pool.record(generation, &server.address, rows));
+            let mut changed = false;
+            if let Ok(Some(rows)) = &answer {
+                let catalogs = LoginCatalogs::read(rows);
+                if let Some(catalogs) = &catalogs {
+                    pool.share.parameters.note_reload(catalogs.since_reload);
+                }
+                changed = pool.record(generation, &server.address, catalogs);
+            }
             if changed {
                 // Open a new connection, because new clients need fresh ParameterStatus values. Its login
                 // completes the catalog check.
@@ -157,15 +144,19 @@ impl Pool {
         let rows = answer.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let mut rows = rows.map_err(|why| unreachable_at(&server.address, &why))?;
         let usage = rows.as_mut().and_then(|rows| ctx.observe_usage(&server.address, &rows.pop()?.pop()??));
-        let oid = rows.as_ref().and_then(|rows| rows.first()?.get(4)?.clone());
+        let catalogs = rows.as_deref().and_then(LoginCatalogs::read);
+        let oid = catalogs.as_ref().map(|catalogs| catalogs.role_oid.clone());
         role::check(&login_request(ctx, self), server, begun, oid).await?;
         self.explain_loss(ctx, server).await?;
-        if let Some(rows) = rows {
-            let role = rows.first().and_then(|row| row.last()?.clone());
-            server.backend.may_release_all = rows.first().and_then(|row| row.get(8)?.as_deref()) == Some("t");
-            server.backend.default_role = role.filter(|role| role != route::settings::NO_ROLE);
-            server.usage_percent = rows.first().map_or(0, |row| usage_percent(row));
-            self.record(generation, &server.address, &rows);
+        if let Some(catalogs) = &catalogs {
+            server.backend.has_login_trigger = catalogs.has_login_trigger;
+            server.backend.default_resolve_autocommit = catalogs.resolve_autocommit;
+            server.backend.may_release_all = catalogs.may_unlock_all;
+            server.backend.default_role.clone_from(&catalogs.current_role);
+            server.usage_percent = catalogs.usage_percent;
+        }
+        if rows.is_some() {
+            self.record(generation, &server.address, catalogs);
         }
         Ok(usage)
     }
@@ -200,7 +191,7 @@ impl Pool {
     ///
     /// # Errors
     /// The connection failed or timed out, or its server is no longer eligible. The caller must close it.
-    pub(super) async fn query_idle(
+    pub(crate) async fn query_idle(
         &self,
         ctx: &PoolContext,
         server: &mut PooledServer,
@@ -214,8 +205,8 @@ impl Pool {
     }
 
     /// Records the result of a catalog check, and returns whether the pool's connections must be replaced.
-    fn record(&self, generation: u64, address: &str, rows: &Rows) -> bool {
-        let snapshot = rows.first().map(|row| self.reading(row)).unwrap_or_default();
+    fn record(&self, generation: u64, address: &str, catalogs: Option<LoginCatalogs>) -> bool {
+        let snapshot = catalogs.map(|catalogs| self.snapshot(catalogs)).unwrap_or_default();
         let changed = self.share.access.record(generation, address, snapshot);
         if changed {
             let (database, user) = (&self.key.database, &self.key.user);
@@ -225,23 +216,22 @@ impl Pool {
         changed
     }
 
-    /// Parses a row of the `CATALOGS` query. The login errors and their precedence match PostgreSQL's.
-    fn reading(&self, row: &[Option<String>]) -> CatalogSnapshot {
-        let column = |index: usize| row.get(index).and_then(Option::as_deref).unwrap_or_default();
+    /// The login errors and their precedence match PostgreSQL's.
+    fn snapshot(&self, catalogs: LoginCatalogs) -> CatalogSnapshot {
         let (user, database) = (&self.key.user, self.dbname.borrow());
-        let denial = match (column(1), column(2), column(3)) {
-            ("f", _, _) => Some(("28000", format!("role \"{user}\" {NO_LOGIN}"))),
-            (_, "f", _) => {
-                Some(("55000", format!("database \"{database}\" is not currently accepting connections")))
-            }
-            (_, _, "f") => Some(("42501", format!("permission denied for database \"{database}\""))),
-            _ => None,
+        let denial = if !catalogs.role_can_log_in {
+            Some(("28000", format!("role \"{user}\" {NO_LOGIN}")))
+        } else if !catalogs.database_allows_connections {
+            Some(("55000", format!("database \"{database}\" is not currently accepting connections")))
+        } else if !catalogs.has_connect_privilege {
+            Some(("42501", format!("permission denied for database \"{database}\"")))
+        } else {
+            None
         };
-        let session = [column(4), column(5), column(6)].join(" ");
         CatalogSnapshot {
-            fingerprint: SessionFingerprint { database: column(0).parse().ok(), session },
+            fingerprint: catalogs.fingerprint,
             denial: denial.map(|(code, message)| ConnectError::fatal(code, message)),
-            nearly_full: usage_percent(row) >= NEARLY_FULL_PERCENT,
+            nearly_full: catalogs.usage_percent >= NEARLY_FULL_PERCENT,
         }
     }
 
@@ -256,14 +246,6 @@ impl Pool {
             }
         });
     }
-}
-
-/// The highest usage of the server's, the role's and the database's connection limits, from a row of `CATALOGS`.
-fn usage_percent(row: &[Option<String>]) -> i64 {
-    let text = row.get(7).and_then(Option::as_deref).unwrap_or_default();
-    let numbers: Vec<i32> = text.split(' ').flat_map(str::parse).collect();
-    let limited = numbers.as_chunks().0.iter().filter(|[_, limit]| *limit >= 0);
-    limited.map(|&[used, limit]| i64::from(used) * 100 / i64::from(limit.max(1))).max().unwrap_or(0)
 }
 
 /// Whether the server refused a login for a reason that the catalog query also detects. NOLOGIN is matched by
@@ -294,7 +276,7 @@ pub(super) async fn query(server: &mut PooledServer, text: &str) -> io::Result<O
 }
 
 /// Whether the server rejected the query and keeps the session. Errors of the classes 57P and 08 end it.
-pub(super) fn is_rejection(why: &io::Error) -> bool {
+pub(crate) fn is_rejection(why: &io::Error) -> bool {
     QueryError::of(why)
         .is_some_and(|refused| !["57P", "08"].iter().any(|class| refused.code.starts_with(class)))
 }

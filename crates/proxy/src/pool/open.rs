@@ -12,6 +12,7 @@ use super::Pool;
 use super::context::PoolContext;
 use super::login_check::{login_request, query};
 use super::outage::REPORT_AFTER;
+use super::parameter_cache::ServerParameters;
 use super::pooled::{PoolSlot, PooledServer};
 use crate::config::target::Target;
 use crate::server::credential::{self, PoolCredential};
@@ -68,8 +69,18 @@ pub async fn open_dedicated(
 
 /// Logs in and disconnects, to learn whether the server accepts logins.
 pub async fn probe(ctx: &Rc<PoolContext>, pool: &Rc<Pool>, address: &Rc<str>) -> Result<(), ConnectError> {
+    probe_with(ctx, pool, address, &[]).await.map(drop)
+}
+
+/// Logs in with additional startup parameters and disconnects, to learn what the server reports.
+pub async fn probe_with(
+    ctx: &Rc<PoolContext>,
+    pool: &Rc<Pool>,
+    address: &Rc<str>,
+    more: &[(&[u8], &[u8])],
+) -> Result<ServerParameters, ConnectError> {
     let slot = PoolSlot::uncounted(pool, address);
-    open_with(ctx, &login_request(ctx, pool), address.clone(), slot, &[]).await.map(drop)
+    Ok(open_with(ctx, &login_request(ctx, pool), address.clone(), slot, more).await?.conn.backend.reported)
 }
 
 /// Connects and logs in. The caller must check the role before a client uses the connection.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use os::sync::Mutex;
 use route::Settings;
@@ -13,12 +14,12 @@ const SETTINGS_MAX: usize = 64;
 pub type ServerParameters = Arc<BTreeMap<String, String>>;
 
 #[derive(Debug, Default)]
-pub struct ParameterCache(Mutex<BTreeMap<Settings, ServerParameters>>);
+pub struct ParameterCache(Mutex<BTreeMap<Settings, (ServerParameters, Instant)>>);
 
 impl ParameterCache {
     #[must_use]
     pub fn get(&self, settings: &Settings) -> Option<ServerParameters> {
-        self.0.lock().get(settings).cloned()
+        self.0.lock().get(settings).map(|(parameters, _)| parameters.clone())
     }
 
     pub fn learn(&self, settings: Arc<Settings>, reported: ServerParameters) {
@@ -26,12 +27,17 @@ impl ParameterCache {
         if all.len() >= SETTINGS_MAX {
             all.retain(|settings, _| settings.is_empty());
         }
-        all.insert(Arc::unwrap_or_clone(settings), reported);
+        all.insert(Arc::unwrap_or_clone(settings), (reported, Instant::now()));
     }
 
     /// Clears the cache, so that the next client's login waits for a server connection.
     pub fn clear(&self) {
         self.0.lock().clear();
+    }
+
+    /// Drops the entries from before a reload of the server's configuration, which happened `age` ago.
+    pub fn note_reload(&self, age: Duration) {
+        self.0.lock().retain(|_, (_, learned)| learned.elapsed() <= age);
     }
 
     /// Records the defaults that a new connection reports. If they have changed, all other entries are

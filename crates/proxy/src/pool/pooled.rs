@@ -21,6 +21,8 @@ pub struct PooledServer {
     pub used: Instant,
     /// Until then, only the last client may use the connection.
     pub reserved_until: Option<Instant>,
+    /// When the BEGIN that wraps a single write was sent, until the server answers.
+    pub begin_sent: Option<Instant>,
     /// The number of cancel requests in flight. The connection is not reused until they complete.
     pub cancels: Rc<Cell<u32>>,
     pub info: Rc<ServerInfo>,
@@ -47,6 +49,7 @@ impl PooledServer {
             cancels: info.cancels.clone(),
             used: ctx.now.get(),
             reserved_until: None,
+            begin_sent: None,
             in_use: None,
             was_primary: false,
             replayed: 0,
@@ -60,6 +63,9 @@ impl PooledServer {
     /// Lets the server finish the requests of a client that has left. The slot stays taken until then.
     pub async fn finish(mut self: Box<Self>) {
         self.conn.finish().await;
+        if let Some(ctx) = self.slot.pool.context() {
+            self.slot.pool.replace_if_last(&ctx, &self);
+        }
     }
 }
 

@@ -200,6 +200,13 @@ impl SessionMove {
         }
         new.notifications =
             self.old.notifications.take().zip(new.notifications.take()).map(|(a, b)| [a, b].concat());
+        if self.old.backend.has_login_trigger {
+            // The trigger may have skipped its work on the standby.
+            new.backend.base = self.old.backend.base.take();
+            // No client has these settings, so the session applies its own and the base again.
+            new.backend.settings = encoding_only("");
+            new.info.close_needed.set(true);
+        }
         new.info.pinned_since.set(self.old.info.pinned_since.get());
         (new.backend.term, new.was_primary, new.in_use) =
             (self.old.backend.term + 1, true, Some(LoadGuard::of(&new.load)));

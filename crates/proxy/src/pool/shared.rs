@@ -4,7 +4,7 @@
 //! longer. The pool thus behaves almost like one queue, without moving connections back and forth.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cluster::Time;
@@ -34,6 +34,8 @@ pub struct SharedPool {
     /// How many more inserts may reserve their connection. A new pool has two credits for each of up to 50
     /// connections.
     pub(super) reservation_credits: AtomicUsize,
+    /// A client has called `lastval` or `currval` after its transaction.
+    pub(super) reads_last_values: AtomicBool,
     size: AtomicUsize,
     taken: AtomicUsize,
     pinned: AtomicUsize,
@@ -103,6 +105,7 @@ impl SharedPool {
             terminations: Terminations::default(),
             distribution: ConnectionDistribution::default(),
             reservation_credits: AtomicUsize::new(size.min(50) * 2),
+            reads_last_values: AtomicBool::new(false),
             size: AtomicUsize::new(size.max(1)),
             taken: AtomicUsize::new(0),
             pinned: AtomicUsize::new(0),

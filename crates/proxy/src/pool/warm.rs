@@ -125,6 +125,10 @@ impl Pool {
                     tracing::debug!(%address, "a standby has no room for a warm connection");
                     pool.warm.refused.borrow_mut().insert(address, Instant::now() + FULL_RETRY);
                 }
+                // A login trigger cannot write on a standby, so it usually skips its work there.
+                Ok(server) if server.backend.has_login_trigger => {
+                    pool.warm.refused.borrow_mut().insert(address, Instant::now() + FULL_RETRY);
+                }
                 Ok(server) => {
                     server.info.warm.set(true);
                     pool.warm.kept.borrow_mut().push(server);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::certificates::FileExpiry;
 use api::proxies::{PinnedClients, ProxyStatus};
@@ -13,6 +13,7 @@ use peers::Contents::{Authorities, Chain, RevocationLists};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::admin::tally;
+use crate::base::stats::micros;
 use crate::config::Config;
 use crate::config::target::Target;
 use crate::reactor::Reactor;
@@ -98,6 +99,11 @@ async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {
         let held = holds(reactor, key.target, config.pool.lag_ms_max);
         *(if held { &mut all.held } else { &mut all.waiting }) += number(counts.waiting);
     }
+    let latencies = reactor
+        .threads
+        .call_all(|reactor| reactor.frontend.write_latency.borrow().shortest(Instant::now()))
+        .await;
+    all.write_round_trip_ms = latencies.into_iter().flatten().min().map(|time| micros(time) / 1_000);
     let mut groups = BTreeMap::<PinnedClients, u64>::new();
     for (pinned, long_transactions) in reactor.threads.call_all(|reactor| pinned_clients(reactor)).await {
         all.pinned += number(pinned.len());

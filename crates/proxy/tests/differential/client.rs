@@ -121,6 +121,17 @@ impl Client {
         }
     }
 
+    pub fn send_terminate(&mut self) {
+        self.write(b"X\0\0\0\x04");
+    }
+
+    pub fn read_to_end(&mut self) -> Vec<Reply> {
+        while !self.closed {
+            self.read();
+        }
+        self.take_replies()
+    }
+
     /// Reads what has arrived, and says whether the request is still running.
     pub fn is_running(&mut self) -> bool {
         while self.unanswered > 0 && !self.closed {

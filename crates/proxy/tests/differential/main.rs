@@ -12,6 +12,7 @@ mod harness;
 mod history;
 mod run;
 mod servers;
+mod sessions;
 mod shrink;
 mod statements;
 mod workload;

@@ -16,6 +16,8 @@ use crate::client::{Client, Reply};
 use crate::harness::{WAIT_TIMEOUT, free_port, run_proxy};
 
 pub const DATABASE: &str = "shop";
+/// The proxy's name for `DATABASE` in session mode.
+pub const IN_SESSION_MODE: &str = "dedicated";
 pub const POOL_SIZE: usize = 2;
 /// How long the proxy may take to release a server connection before the test reports a difference.
 pub const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,6 +48,7 @@ impl Servers {
              admin.users = [\"postgres\"]\n[hold]\nnotify_s = 0\n\
              [pool]\nsize = {POOL_SIZE}\nsettle_commits = true\nresolve_autocommit = true\n\
              [[database]]\nname = \"{DATABASE}\"\nmax_connections = {POOL_SIZE}\n\
+             [[database]]\nname = \"{IN_SESSION_MODE}\"\ndbname = \"{DATABASE}\"\nmode = \"session\"\n\
              [cluster]\nagents = [\"{address}\"]\nca = {:?}\ncert = {:?}\nkey = {:?}\n",
             dir.join("ca.crt"),
             dir.join("proxy.crt"),

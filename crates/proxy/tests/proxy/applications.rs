@@ -4,7 +4,8 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::cluster::{TestCluster, member};
 use crate::harness::{
-    Harness, WAIT_TIMEOUT, code_and_message, raw, refused, run_test, table, wait_until, wait_until_some,
+    Harness, WAIT_TIMEOUT, code_and_message, connect, raw, refused, run_test, table, wait_until,
+    wait_until_some,
 };
 use crate::semantics::{ONE_SERVER, run, two_clients, value};
 
@@ -57,6 +58,12 @@ fn a_reader_cannot_write_on_the_primary() {
         for text in ["BEGIN READ WRITE", "SET transaction_read_only = off; DELETE FROM t"] {
             assert_eq!(refused(&reader, text).await.0, "0A000");
         }
+        // Only privileges stop a client that means to write.
+        run(&cluster.client(cluster.write).await, &["CREATE USER guest"]).await;
+        let guest = connect(cluster.read, "guest", "postgres").await.unwrap();
+        let bypass =
+            "SELECT set_config('default_transaction_read_only', 'off', false); COMMIT; DELETE FROM t";
+        assert_eq!(refused(&guest, bypass).await.0, "42501");
     });
 }
 
@@ -150,5 +157,27 @@ fn an_insert_is_followed_by_its_own_last_value_in_a_full_pool() {
             });
         }
         clients.join_all().await;
+    });
+}
+
+#[test]
+fn a_switchover_holds_other_clients_but_not_the_question_for_the_last_value() {
+    run_test(async {
+        let mut cluster = TestCluster::open("threads = 1\npool.last_insert_s = 600", |_| {}).await;
+        let writer = cluster.client(cluster.write).await;
+        let other = cluster.client(cluster.write).await;
+        let console = cluster.console().await;
+        let insert = "INSERT INTO notes DEFAULT VALUES";
+        run(&writer, &["CREATE TABLE notes (id serial)", insert, "SELECT lastval()", insert]).await;
+        run(&other, &["SELECT 1"]).await;
+        cluster.announce_leader(4, 0, |routes| routes.handing_over = true);
+        tokio::spawn(async move { while other.batch_execute("SELECT 1").await.is_ok() {} });
+        wait_until(&console, "SHOW CLIENTS", |clients| clients.find("state", "waiting", "id").is_some())
+            .await;
+        let ask = async {
+            run(&writer, &["DEALLOCATE ALL"]).await;
+            value(&writer, "SELECT lastval()").await
+        };
+        assert_eq!(tokio::time::timeout(WAIT_TIMEOUT, ask).await.unwrap(), "2");
     });
 }

@@ -28,15 +28,17 @@ async fn burst(port: u16, user: &str, database: &str, count: usize) -> Vec<Clien
 #[test]
 fn idle_connections_yield_and_busy_ones_leave_room_for_direct_clients() {
     run_test(async {
-        let cluster = TestCluster::open("pool.size = 200\npool.warm = 0", |_| {}).await;
+        let config = "pool.size = 200\npool.warm = 0";
+        let mut cluster = TestCluster::open(config, |_| {}).await;
         let admin = cluster.servers[0].wait_until_client().await;
         let direct = cluster.servers[0].port;
         run(&admin, &["CREATE USER one", "CREATE USER two", "CREATE USER direct"]).await;
         let limit: usize = value(&admin, "SHOW max_connections").await.parse().unwrap();
         let _one = burst(cluster.write, "one", "postgres", limit * 6 / 10).await;
         let _two = burst(cluster.write, "two", "postgres", limit * 6 / 10).await;
+        cluster.add_proxy(config).await;
+        let _elsewhere = burst(cluster.write, "one", "postgres", limit * 6 / 10).await;
 
-        // To this proxy, the connections of another look like these.
         let mut others = Vec::new();
         for _ in 0..limit * 4 / 10 {
             others.push(

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use api::proxies::ProxyStatus;
 use api::routes::{RouteRole, Routes};
 use tokio_postgres::Client;
 
@@ -40,6 +41,15 @@ impl TestCluster {
             wait_until_served(port).await;
         }
         cluster
+    }
+
+    /// Starts a further proxy, to which `write` and `read` then lead.
+    pub async fn add_proxy(&mut self, lines: &str) {
+        self.write = free_port();
+        self.read = free_port();
+        self.configure(lines);
+        let _ = run_proxy_of(proxy::Config::load(&self.shop.dir.path().join("proxy.toml")).unwrap());
+        wait_until_served(self.write).await;
     }
 
     fn start_proxy(&self, lines: &str) {
@@ -86,6 +96,17 @@ impl TestCluster {
     /// Sets the term and duration (ms) of the read leases that an agent grants; `None` grants none.
     pub fn lease(&self, agent: usize, lease: Option<(u64, u64)>) {
         self.shop.lease(agent, lease);
+    }
+
+    /// What the proxy has last reported to the agents.
+    pub fn proxy_status(&self) -> Option<ProxyStatus> {
+        let (body, _) = self.shop.agents[0]
+            .subscribers
+            .present()
+            .borrow()
+            .values()
+            .find_map(|proxy| proxy.presence.clone())?;
+        ProxyStatus::from_bytes("proxy-1", &body)
     }
 
     pub async fn client(&self, port: u16) -> Client {

@@ -30,7 +30,7 @@ pub fn node(name: &str) -> NodeId {
 pub struct MockAgent {
     name: &'static str,
     pub address: String,
-    subscribers: Subscribers,
+    pub subscribers: Subscribers,
     /// The term and duration (ms) of the read leases that this agent grants.
     leases: Arc<Mutex<Option<(u64, u64)>>>,
     runtime: Option<Runtime>,

@@ -64,12 +64,18 @@ impl RawClient {
 #[test]
 fn heartbeats_continue_while_the_server_withholds_the_end_of_a_row() {
     run_test(async {
-        let cluster = TestCluster::open("", |_| {}).await;
+        let cluster = TestCluster::open("timeouts.query_s = 60", |_| {}).await;
         let direct = cluster.servers[0].wait_until_client().await;
         direct.batch_execute("SELECT pg_advisory_lock(2)").await.unwrap();
         let sql = "SELECT pg_advisory_xact_lock(n), repeat('x', 100000) FROM generate_series(1, 2) n";
         let mut client = RawClient::query(cluster.write, sql).await;
         client.expect_heartbeats(3).await;
+        let mut limited = RawClient::query(cluster.write, "SET statement_timeout = 1000").await;
+        limited.next(b'Z').await;
+        limited.send(b"Q", b"SELECT pg_advisory_xact_lock(2)").await;
+        assert!(String::from_utf8_lossy(&limited.next(b'E').await).contains("statement timeout"));
+        // That timeout precedes the proxy's, and keeps the session.
+        assert_eq!(limited.next(b'Z').await, b"I");
         drop(direct);
         assert!(client.next(b'D').await.ends_with(&vec![b'x'; 100_000]));
         assert_eq!(client.next(b'C').await, b"SELECT 2\0");

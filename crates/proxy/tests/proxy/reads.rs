@@ -197,7 +197,7 @@ fn reads_go_to_the_least_busy_standby() {
 fn read_after_makes_earlier_writes_visible() {
     test_support::require_postgres!(14);
     run_test(async {
-        let cluster = TestCluster::open("pool.read_after_timeout_s = 0.3\n", |_| {}).await;
+        let cluster = TestCluster::open("pool.read_after_timeout_s = 0.3\ndatabase = [{ name = '*' }, { name = 'kept', dbname = 'postgres', mode = 'session' }]", |_| {}).await;
         let (writer, reader) = (cluster.client(cluster.write).await, cluster.client(cluster.read).await);
         writer.batch_execute("CREATE TABLE seen (n int)").await.unwrap();
         let token = |row: tokio_postgres::Row| row.get::<_, String>(0);
@@ -232,9 +232,11 @@ fn read_after_makes_earlier_writes_visible() {
         assert_eq!((row.get::<_, i64>(0), row.get::<_, i32>(1)), (1, i32::from(cluster.servers[0].port)));
         // As a startup option, the position applies from the first statement.
         let options = format!("-c tanist.read_after={inserted}");
-        let early = connect_with_options(cluster.read, "postgres", &options).await.unwrap();
-        let row = early.query_one("SELECT count(*) FROM seen", &[]).await.unwrap();
-        assert_eq!(row.get::<_, i64>(0), 1);
+        for database in ["postgres", "kept"] {
+            let early = connect_with_options(cluster.read, database, &options).await.unwrap();
+            let row = early.query_one("SELECT count(*) FROM seen", &[]).await.unwrap();
+            assert_eq!(row.get::<_, i64>(0), 1);
+        }
         for own in &paused {
             own.batch_execute("SELECT pg_wal_replay_resume()").await.unwrap();
         }

@@ -70,7 +70,7 @@ const READY: &[u8] = b"Z\0\0\0\x05I";
 fn pg_basebackup_works_through_the_proxy() {
     test_support::require_postgres!(13);
     run_test(async {
-        let harness = start_harness().await;
+        let harness = Harness::open(&LINES.replace('*', "replication"), |_| {}).await;
         let copy = harness.file("copy");
         let mut backup = program(&harness, "pg_basebackup");
         let out =

@@ -7,7 +7,7 @@ use wire::back;
 use wire::front::{self, BindNames, Object, Parse};
 
 use super::Session;
-use super::loss_reply::describe_nothing;
+use super::loss_reply::{describe_nothing, rolled_back};
 use super::message::{ClientDisposition, ClientStep, Message, dropped};
 use crate::expect::TransactionEnd;
 use crate::plan::SendPlans;
@@ -115,7 +115,7 @@ impl Session {
 
     fn aborted_error(&mut self, out: &mut SendPlans) {
         if let Some(aborted) = &mut self.aborted {
-            out.to_client.make(|to| aborted.put_error(to));
+            out.to_client.make(|to| aborted.put_error(&rolled_back(), to));
         }
         // The rest of an extended-protocol batch is skipped.
         self.pipeline.begin_skipping();

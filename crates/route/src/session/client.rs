@@ -14,6 +14,7 @@ use crate::expect::{ExpectedReply, PENDING_REPLIES_MAX, Requester, TransactionEn
 use crate::pin::Pin;
 use crate::plan::SendPlans;
 use crate::prepared::{PARSE_BYTES_MAX, StatementCache};
+use crate::settings::{RESOLVE_AUTOCOMMIT, parse_bool};
 use crate::sql::{self, Parameters, StatementKind, StatementTraits};
 
 /// The OID of `set_config()` in `pg_proc.dat`, for clients that use the FunctionCall message.
@@ -109,11 +110,10 @@ impl Session {
             return ClientDisposition::Stop(ClientStep::Wait);
         }
         if message.header.tag == front::TERMINATE {
-            return ClientDisposition::Stop(if self.owes_commit() {
-                ClientStep::Wait
-            } else {
-                ClientStep::End
-            });
+            // PostgreSQL answers the earlier requests first.
+            let owes_reply = self.pending_replies.iter().any(ExpectedReply::ends_with_ready)
+                && !self.pipeline.is_copying();
+            return ClientDisposition::Stop(if owes_reply { ClientStep::Wait } else { ClientStep::End });
         }
         if self.pipeline.is_skipping() && message.header.tag != front::SYNC {
             return dropped(message);
@@ -327,8 +327,9 @@ impl Session {
         if ends == TransactionEnd::Commit && !in_batch {
             self.request_xid(false, cx.out);
         }
-        let alone = !in_batch && self.pipeline.requests() == 1 && self.may_wrap();
-        let wraps = whole.is_some() && alone && self.commit.may_wrap_query(&traits);
+        let alone = !in_batch && self.pipeline.requests() == 1;
+        let wraps =
+            whole.is_some() && alone && self.commit.may_wrap_query(&traits) && self.may_wrap(cx.backend);
         if wraps {
             self.commit.begin_wrap(&mut self.pending_replies, cx.backend, cx.out);
         }
@@ -348,10 +349,12 @@ impl Session {
     }
 
     /// Whether the proxy may wrap a write that begins now in an explicit transaction.
-    pub(super) fn may_wrap(&self) -> bool {
+    pub(super) fn may_wrap(&self, backend: &Backend) -> bool {
+        let choice = || self.settings.current().get(RESOLVE_AUTOCOMMIT).and_then(|value| parse_bool(value));
         self.options.settle_autocommit
             && self.transaction == TransactionStatus::Idle
             && self.pending_replies.is_empty()
+            && choice().or(backend.default_resolve_autocommit) != Some(false)
     }
 
     /// Whether the proxy may request the transaction ID together with a write that begins now.

@@ -10,6 +10,7 @@ use super::state::FunctionTracker;
 use super::{PoolingMode, Session};
 use crate::functions::FunctionCache;
 use crate::pin::Pin;
+use crate::settings::SEED;
 use crate::sql::{self, Parameters, SideEffects, StatementKind, StatementTraits};
 
 impl Session {
@@ -130,6 +131,9 @@ impl Session {
         self.settings.note_assignments(text, traits, &mut self.effects);
         self.pipeline.raise_barrier_if(self.settings.has_restores());
         self.effects.note_assignment(text, traits);
+        if sql::changes_any(text, |name| name.eq_ignore_ascii_case(SEED)) {
+            self.pins.add(Pin::FunctionState);
+        }
         if !traits.sets {
             return;
         }

@@ -62,7 +62,7 @@ impl Session {
         }
         self.begin_request();
         if !self.pipeline.is_open()
-            && self.may_wrap()
+            && self.may_wrap(cx.backend)
             && self.commit.may_wrap_batch(message.bytes, &self.statements)
         {
             self.commit.begin_wrap(&mut self.pending_replies, cx.backend, cx.out);

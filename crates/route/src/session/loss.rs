@@ -18,10 +18,10 @@ use alloc::vec::Vec;
 
 use wire::back::{self, Diagnostic, TransactionStatus};
 
-use super::Session;
 use super::loss_reply::{LossReply, PendingRequest, lost_twice, rolled_back, unknown};
 use super::reset::ResetState;
 use super::state::{AbortedTransaction, Effects, Inspection, RequestProgress, StreamPosition};
+use super::{PoolingMode, Session};
 use crate::expect::{ExpectedReply, Requester, TransactionEnd};
 use crate::pin::Pin;
 use crate::plan::SendPlans;
@@ -133,7 +133,7 @@ impl Session {
             // If a batch failed before its Sync arrived, the client only needs the error that was held back.
             self.release_held(out);
             self.pending_replies.clear();
-            self.abort_transaction(fatal_body);
+            self.abort_transaction();
             return LossAction::Continue;
         };
         self.later_requests_unstarted =
@@ -262,7 +262,7 @@ impl Session {
     /// The FATAL error for a client that cannot continue on another server.
     fn fatal_error(&self, fatal_body: Option<&[u8]>) -> Option<Vec<u8>> {
         let pin = self.pins.iter().next();
-        if self.options.survives_failover && pin.is_none() {
+        if self.options.survives_failover && pin.is_none() && !self.has_timed_out(fatal_body) {
             return None;
         }
         let reported = field(fatal_body, b'C').zip(field(fatal_body, b'M'));
@@ -273,15 +273,21 @@ impl Session {
         Some(Diagnostic::fatal(code, message).detail(&why).to_bytes())
     }
 
+    /// Whether a timeout of the server was meant for this client, rather than for the proxy's use of the connection.
+    fn has_timed_out(&self, fatal_body: Option<&[u8]>) -> bool {
+        match field(fatal_body, b'C') {
+            Some("25P03" | "25P04") => {
+                self.transaction != TransactionStatus::Idle && !self.commit.is_proxy_driven()
+            }
+            Some("57P05") => self.options.mode == PoolingMode::Session && !self.is_busy(),
+            _ => false,
+        }
+    }
+
     /// Marks an open transaction as aborted. The client gets the error with its next request.
-    fn abort_transaction(&mut self, fatal_body: Option<&[u8]>) {
+    fn abort_transaction(&mut self) {
         if self.transaction != TransactionStatus::Idle {
-            // The server's own timeout errors are passed on. Every other cause is reported as a lost
-            // connection.
-            let own = field(fatal_body, b'C').filter(|code| matches!(*code, "25P03" | "25P04"));
-            let error = rolled_back();
-            let message = own.and_then(|_| field(fatal_body, b'M')).unwrap_or(error.message);
-            self.aborted = Some(AbortedTransaction::new(own.unwrap_or(error.code), message, false));
+            self.aborted = Some(AbortedTransaction::new(false));
         }
         self.reset_after_loss();
     }

@@ -102,8 +102,7 @@ impl Session {
                 self.pipeline.begin_skipping();
             }
         }
-        self.aborted =
-            failed.then(|| AbortedTransaction::new(rolled_back().code, rolled_back().message, true));
+        self.aborted = failed.then(|| AbortedTransaction::new(true));
         if matches!(first, LossReply::Done) {
             self.keep_first();
         }

@@ -15,6 +15,15 @@ pub struct SequenceUse {
     pub has_read_earlier: bool,
 }
 
+/// Whether a request after an insert asks for its value, or leads up to that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FollowUp {
+    /// It calls `lastval` or `currval`, or removes a prepared statement, as PDO does first.
+    Likely,
+    Possible,
+    No,
+}
+
 impl SequenceUse {
     pub(super) fn note_read(&mut self) {
         self.has_read_earlier |= !self.has_inserted;
@@ -29,22 +38,29 @@ impl Session {
         core::mem::take(&mut self.sequences)
     }
 
-    /// Whether the request at the beginning of `buf` may ask for the value of the last insert, or lead up to that.
+    /// Examines the request at the beginning of `buf`.
     #[must_use]
-    pub fn follows_up_on_insert(&self, buf: &[u8]) -> bool {
-        let Ok(Some(header)) = Header::read(buf) else { return false };
-        let Some(body) = header.body(buf) else { return false };
+    pub fn follows_up_on_insert(&self, buf: &[u8]) -> FollowUp {
+        let Ok(Some(header)) = Header::read(buf) else { return FollowUp::No };
+        let Some(body) = header.body(buf) else { return FollowUp::No };
         let traits = match header.tag {
             front::QUERY => body.strip_suffix(b"\0").map(sql::classify),
             front::PARSE => Parse::read(body).map(|parse| sql::classify(parse.text)),
             front::BIND => {
                 BindNames::read(body).and_then(|names| Some(self.statements.get(names.statement)?.traits))
             }
-            _ => return true,
+            front::CLOSE | front::DESCRIBE => return FollowUp::Likely,
+            _ => return FollowUp::Possible,
         };
-        let Some(traits) = traits else { return false };
+        let Some(traits) = traits else { return FollowUp::No };
         let begins_work =
             traits.is_multi_statement || matches!(traits.verb, StatementKind::Write | StatementKind::Begin);
-        traits.reads_sequence || !begins_work
+        if traits.reads_sequence || traits.verb == StatementKind::Deallocate && !begins_work {
+            FollowUp::Likely
+        } else if begins_work {
+            FollowUp::No
+        } else {
+            FollowUp::Possible
+        }
     }
 }

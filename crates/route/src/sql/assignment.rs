@@ -157,9 +157,15 @@ pub fn is_input_setting(name: &str) -> bool {
 /// Whether the SQL text may change a setting that affects how literals are parsed.
 #[must_use]
 pub fn may_change_input(text: &[u8]) -> bool {
-    let named = |name: &[u8]| is_input_setting(&String::from_utf8_lossy(name));
-    assignments(text).iter().any(|assignment| is_input_setting(&assignment.name))
-        || config_calls(text, Parameters::default()).any(|call| call.name.is_none_or(named))
+    changes_any(text, is_input_setting)
+        || config_calls(text, Parameters::default()).any(|call| call.name.is_none())
+}
+
+/// Whether the SQL text names a setting that `matches` in SET, RESET or `set_config`.
+pub(crate) fn changes_any(text: &[u8], matches: impl Fn(&str) -> bool) -> bool {
+    let mut called = config_calls(text, Parameters::default()).filter_map(|call| call.name);
+    assignments(text).iter().any(|assignment| matches(&assignment.name))
+        || called.any(|name| matches(&String::from_utf8_lossy(name)))
 }
 
 #[cfg(test)]

@@ -8,16 +8,17 @@ use super::{StatementKind, WORD_BYTES_MAX, classify, lowercase};
 const NOT_ONLY_READING: &[&[u8]] =
     &[b"into", b"insert", b"update", b"delete", b"merge", b"share", b"create", b"nextval", b"setval"];
 
-/// Whether the text is a single query or SHOW that calls only functions known to be harmless.
+/// Whether the text is a single SHOW, DEALLOCATE, or query that calls only functions known to be harmless.
 ///
 /// Writes hidden in user-defined views or operators cannot be detected.
 #[must_use]
 pub fn only_reads(text: &[u8]) -> bool {
     let traits = classify(text);
-    let is_query = matches!(traits.verb, StatementKind::Select | StatementKind::With)
-        || Tokens::of(text)
-            .next()
-            .is_some_and(|first| first.is(b"show") || matches!(first, Token::Symbol(b'(')));
+    let is_query =
+        matches!(traits.verb, StatementKind::Select | StatementKind::With | StatementKind::Deallocate)
+            || Tokens::of(text)
+                .next()
+                .is_some_and(|first| first.is(b"show") || matches!(first, Token::Symbol(b'(')));
     if traits.is_multi_statement || !is_query || traits.sets || traits.calls {
         return false;
     }

@@ -10,6 +10,7 @@ use super::calls::{Parameters, config_calls};
 use super::intent::has_word;
 use super::tokens::{Token, Tokens};
 use crate::pin::{Pin, Pins};
+use crate::settings::SEED;
 
 /// The maximum depth to which SQL in nested string literals is analyzed.
 const NESTING_MAX: u8 = 3;
@@ -210,6 +211,8 @@ impl SourceSummary {
         // The name is completed at run time, by concatenation or by `format`.
         if name.is_empty() || name.ends_with('.') || name.contains(['%', '\'']) {
             self.effects.pins.add(Pin::Settings);
+        } else if name == SEED {
+            self.effects.pins.add(Pin::FunctionState);
         } else if name.contains('.') {
             self.custom.push(name.into());
         }

@@ -156,3 +156,9 @@ fn statements_that_may_run_functions_or_triggers_are_detected() {
     }
     assert!(classify(b"select 1 -- comment\r; set a = 1").sets && classify(b"\x0bset a = 1").sets);
 }
+
+#[test]
+fn deallocate_can_be_retried_and_a_function_with_a_schema_cannot() {
+    assert!(only_reads(b"DEALLOCATE pdo_stmt_00000001") && !only_reads(b"DEALLOCATE a; CALL p()"));
+    assert!(only_reads(b"SELECT md5('a')") && !only_reads(b"SELECT shop.md5('a')"));
+}

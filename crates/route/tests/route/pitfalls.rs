@@ -57,6 +57,19 @@ fn query_in_a_failed_batch_is_skipped() {
 }
 
 #[test]
+fn a_first_statement_that_is_parsed_behind_deallocate_all_survives() {
+    check(
+        MessageBuilder::default()
+            .run("DEALLOCATE ALL")
+            .parse("a", "SELECT 1")
+            .sync()
+            .bind("", "a")
+            .execute("", 0)
+            .sync(),
+    );
+}
+
+#[test]
 fn each_pipelined_sync_is_answered() {
     check(
         MessageBuilder::default()

@@ -1,6 +1,5 @@
 //! A transaction that was lost with its server, and that the client has not ended yet.
 
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use wire::back::Diagnostic;
@@ -12,13 +11,11 @@ const ABORTED: &str = "current transaction is aborted, commands ignored until en
 pub struct AbortedTransaction {
     /// The client has received the error.
     reported: bool,
-    code: String,
-    message: String,
 }
 
 impl AbortedTransaction {
-    pub fn new(code: &str, message: &str, reported: bool) -> Self {
-        Self { reported, code: code.into(), message: message.into() }
+    pub fn new(reported: bool) -> Self {
+        Self { reported }
     }
 
     pub fn is_reported(&self) -> bool {
@@ -26,11 +23,11 @@ impl AbortedTransaction {
     }
 
     /// Writes the error for a statement: the cause the first time, and 25P02 after that.
-    pub fn put_error(&mut self, to: &mut Vec<u8>) {
+    pub fn put_error(&mut self, cause: &Diagnostic<'_>, to: &mut Vec<u8>) {
         if core::mem::replace(&mut self.reported, true) {
             Diagnostic::error("25P02", ABORTED).put(to);
         } else {
-            Diagnostic::error(&self.code, &self.message).put(to);
+            cause.put(to);
         }
     }
 }

@@ -235,7 +235,6 @@ impl Statements {
     /// Whether executing the unnamed portal may remove named statements.
     pub fn portal_deallocates(&self) -> bool {
         matches!(self.portal.verb, StatementKind::Deallocate | StatementKind::Discard)
-            && !self.names.is_empty()
     }
 
     /// Records that executing `portal` will deallocate the statement `name`.
