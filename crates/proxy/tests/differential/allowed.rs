@@ -103,6 +103,13 @@ pub const ALLOWED: &[AllowedDifference] = &[
         },
     },
     AllowedDifference {
+        reason: "after a RESET in a DO block, the client may briefly be told the server's default",
+        applies: |at| {
+            let resets = at.ran(&["BEGIN RESET ROLE"]) && at.started_with("role=");
+            (resets && at.reported("is_superuser", &["on", "off"]).is_some()).then_some(Extent::Step)
+        },
+    },
+    AllowedDifference {
         reason: "a list from the startup packet may be spaced differently after a RESET in a transaction block",
         applies: |at| {
             if !(at.history.has_reset_in_block && at.started_with("search_path=")) {
@@ -128,6 +135,14 @@ pub const ALLOWED: &[AllowedDifference] = &[
             let precedes = *first == Reply::BindComplete || first.to_string().starts_with("Columns(");
             let late = precedes && is_error(rest, "0A000");
             (late && is_error(at.direct, "0A000")).then_some(Extent::Replies(0, 1))
+        },
+    },
+    AllowedDifference {
+        reason: "after that error, executing the portal fails instead of counting as an empty query",
+        applies: |at| {
+            let is_empty = matches!(at.direct, [Reply::Other(text), ..] if text.starts_with("'I'"));
+            let fails = is_error(at.proxied, "25P02") || is_error(at.proxied, "34000");
+            (is_empty && at.history.has_changed_result && fails).then_some(Extent::Step)
         },
     },
     AllowedDifference {
@@ -164,7 +179,9 @@ pub fn compare(history: &History, direct: &[Reply], proxied: &[Reply], used: &mu
         let same = at.direct.iter().zip(at.proxied).take_while(|(a, b)| a == b).count();
         (at.direct, at.proxied) = (&at.direct[same..], &at.proxied[same..]);
         if at.direct.is_empty() && at.proxied.is_empty() {
-            return Verdict::Same;
+            // Parsed again, this statement rounds its parameter to the column's new type, which only the data shows.
+            let may_round = history.stale_unnamed && at.ran(&["INSERT INTO prices (id, amount) VALUES ($1"]);
+            return if may_round { Verdict::Diverged } else { Verdict::Same };
         }
         let found = ALLOWED.iter().enumerate().find_map(|(index, rule)| Some((index, (rule.applies)(&at)?)));
         let Some((index, extent)) = found else { return Verdict::Different };

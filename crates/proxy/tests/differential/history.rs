@@ -50,6 +50,8 @@ pub struct History {
     /// The latest step ran in a transaction that had already called `nextval`, directly or indirectly.
     pub drew_in_transaction: bool,
     pub has_reset_in_block: bool,
+    /// The open transaction has failed because the result type of a prepared statement changed.
+    pub has_changed_result: bool,
     drew: bool,
     in_transaction: bool,
     /// The open transaction has changed settings, so its end may change them again.
@@ -88,6 +90,9 @@ impl History {
         }
         let failed = replies.iter().any(|reply| matches!(reply, Reply::Error { .. }));
         let was_idle = !self.in_transaction;
+        self.has_changed_result &= !was_idle;
+        self.has_changed_result |= self.stale_any
+            && replies.iter().any(|reply| matches!(reply, Reply::Error { code, .. } if code == "0A000"));
         self.in_transaction = status(replies).is_some_and(|status| status != 'I');
         self.described_in_block &= self.in_transaction;
         let simple = matches!(action.requests(), [Request::Simple(statements)] if statements.len() == 1);

@@ -99,6 +99,13 @@ fn name_and_value<'a>(words: &'a [&'a str]) -> (String, &'a [&'a str]) {
     match words {
         ["time", "zone", value @ ..] => ("timezone".into(), value),
         ["names", value @ ..] if value.first() != Some(&".") => ("client_encoding".into(), value),
+        // SET and RESET SESSION AUTHORIZATION also set and reset the role.
+        ["session", "authorization", value @ ..]
+        | ["authorization" | "session_authorization", value @ ..]
+            if value.first() != Some(&".") =>
+        {
+            ("role".into(), value)
+        }
         ["schema", "'"] => ("search_path".into(), &[]),
         _ => {
             let dots = words.iter().skip(1).step_by(2).take_while(|word| **word == ".").count();
