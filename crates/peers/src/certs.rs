@@ -182,6 +182,8 @@ impl CertificateAuthority {
         let mut params = CertificateParams::new(names).map_err(material_error)?;
         params.distinguished_name.push(DnType::CommonName, who.to_string());
         params.extended_key_usages = uses;
+        // RFC 5280 requires this, and Python checks it from version 3.13 on.
+        params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, validity);
         let own = KeyPair::from_pem(&self.key).map_err(material_error)?;
         let issuer = Issuer::from_ca_cert_pem(&self.certificate, own).map_err(material_error)?;
