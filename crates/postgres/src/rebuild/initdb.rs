@@ -70,6 +70,12 @@ pub(super) async fn build(
     config: &ServerConfig,
 ) -> Result<()> {
     let (sql, scripts) = (statements(options)?, options.sql.read()?);
+    for file in options.sql.skipped() {
+        tracing::warn!(
+            ?file,
+            "skipping an entry of first_start.sql_files that is not a *.sql file; load it once the cluster runs"
+        );
+    }
     check_settings(pg, config).await?;
     let pgdata = pg.site.dir.pgdata_new();
     let mut args = vec![

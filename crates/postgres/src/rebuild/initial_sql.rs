@@ -41,13 +41,24 @@ impl InitialSql {
         let name = |path: &Path| format!("sql_files '{}'", path.display());
         let unreadable = |path: &Path, why| Error::FirstStart(format!("{}: {why}", name(path)));
         for path in &self.files {
-            for file in expand(path).map_err(|why| unreadable(path, why))? {
+            for file in expand(path).map_err(|why| unreadable(path, why))?.scripts {
                 let text = read_script(&file).map_err(|why| unreadable(&file, why))?;
                 scripts.push((name(&file), text));
             }
         }
         Ok(scripts)
     }
+
+    /// The entries of the directories that [`Self::read`] passes over, except hidden ones.
+    #[must_use]
+    pub fn skipped(&self) -> Vec<PathBuf> {
+        self.files.iter().flat_map(|path| expand(path)).flat_map(|listing| listing.skipped).collect()
+    }
+}
+
+struct Listing {
+    scripts: Vec<PathBuf>,
+    skipped: Vec<PathBuf>,
 }
 
 /// Runs `scripts` in `database` on a temporary server, which it then shuts down cleanly.
@@ -80,20 +91,20 @@ fn socket_dir(pg: &Instance) -> PathBuf {
     pg.site.dir.sockets().join("initial")
 }
 
-fn expand(path: &Path) -> std::io::Result<Vec<PathBuf>> {
+fn expand(path: &Path) -> std::io::Result<Listing> {
     if !path.is_dir() {
-        return Ok(vec![path.to_owned()]);
+        return Ok(Listing { scripts: vec![path.to_owned()], skipped: Vec::new() });
     }
     let mut names =
         fs::read_dir(path)?.map(|entry| Ok(entry?.file_name())).collect::<std::io::Result<Vec<_>>>()?;
-    names.retain(|name| {
-        name.as_encoded_bytes().ends_with(b".sql") && !name.as_encoded_bytes().starts_with(b".")
-    });
+    names.retain(|name| !name.as_encoded_bytes().starts_with(b"."));
     names.sort();
-    if names.is_empty() {
+    let (scripts, skipped): (Vec<_>, _) =
+        names.iter().map(|name| path.join(name)).partition(|file| file.extension() == Some("sql".as_ref()));
+    if scripts.is_empty() {
         return Err(std::io::Error::other("the directory has no *.sql file"));
     }
-    Ok(names.iter().map(|name| path.join(name)).collect())
+    Ok(Listing { scripts, skipped })
 }
 
 fn read_script(file: &Path) -> std::io::Result<String> {
@@ -149,4 +160,20 @@ async fn run_scripts(
 
 fn server_failure(why: &str) -> Error {
     Error::FirstStart(format!("the temporary server for the SQL failed: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_visible_file_of_a_directory_is_read_or_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["1.sql", "2.sql.gz", "3.sh", "..data"] {
+            fs::write(dir.path().join(name), "SELECT").unwrap();
+        }
+        let sql = InitialSql { text: None, files: vec![dir.path().to_owned()] };
+        assert_eq!(sql.read().unwrap().len(), 1);
+        assert_eq!(sql.skipped(), ["2.sql.gz", "3.sh"].map(|name| dir.path().join(name)));
+    }
 }
