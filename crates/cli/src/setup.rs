@@ -97,6 +97,15 @@ pub struct HostArgs {
     proxy_port: u16,
 }
 
+/// Says so if the default of `--pg-bin` is not the newest version that is installed.
+pub fn note_default_postgres(given: Option<&Path>) {
+    if given.is_none()
+        && let Some(note) = host_config::note_on_newer_postgres()
+    {
+        eprintln!("note: {note}");
+    }
+}
+
 impl HostArgs {
     pub fn data_dir(&self) -> Result<PathBuf> {
         let path = std::path::absolute(&self.data_dir).context("TAN0046: invalid path in --data-dir")?;
@@ -108,6 +117,7 @@ impl HostArgs {
     pub fn layout(&self, pgdata: Option<&Path>) -> Result<HostLayout> {
         let mut layout = self.requested()?;
         layout.unit.as_deref().map_or(Ok(()), |name| unit::check(name, pgdata))?;
+        note_default_postgres(layout.pg_bin.as_deref());
         layout.pg_bin = layout.pg_bin.or_else(playground::layout::find_postgres);
         Ok(layout)
     }

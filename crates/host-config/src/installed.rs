@@ -2,7 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
-/// The directory with the programs of the newest PostgreSQL that is installed in a usual place.
+/// A later major version is chosen only for its own data, or if no other is installed.
+pub const NEWEST_MAJOR: u32 = 18;
+
+/// A note for the operator if [`find_postgres`] passes over a version that is too new.
+#[must_use]
+pub fn note_on_newer_postgres() -> Option<String> {
+    note_below(Path::new("/"))
+}
+
+/// The directory with the programs of the newest supported PostgreSQL that is installed in a usual place.
 #[must_use]
 pub fn find_postgres() -> Option<PathBuf> {
     find_postgres_below(Path::new("/"), None)
@@ -21,7 +30,30 @@ pub(crate) fn find_postgres_for(pgdata: &Path) -> Option<PathBuf> {
     find_postgres_below(Path::new("/"), major)
 }
 
+fn note_below(root: &Path) -> Option<String> {
+    let (major, newest) = versioned_below(root).max()?;
+    let chosen = find_postgres_below(root, None)?;
+    if major <= NEWEST_MAJOR || chosen == newest {
+        return None;
+    }
+    Some(format!(
+        "this release does not support PostgreSQL {major}, so --pg-bin defaults to {}",
+        chosen.display()
+    ))
+}
+
 fn find_postgres_below(root: &Path, preferred: Option<u32>) -> Option<PathBuf> {
+    let best = versioned_below(root)
+        .max_by_key(|(major, _)| (Some(*major) == preferred, *major <= NEWEST_MAJOR, *major));
+    let unversioned = ["usr/bin", "usr/local/pgsql/bin"].map(|bin| root.join(bin));
+    best.map(|(_, bin)| bin).or_else(|| unversioned.into_iter().find(|bin| has_server(bin)))
+}
+
+fn has_server(bin: &Path) -> bool {
+    bin.join("initdb").exists()
+}
+
+fn versioned_below(root: &Path) -> impl Iterator<Item = (u32, PathBuf)> {
     // The directory prefixes before the major version on SUSE, with the PGDG RPMs, and on Debian.
     let versioned = [("usr/lib", "postgresql"), ("usr", "pgsql-"), ("usr/lib/postgresql", "")];
     let installed = versioned.into_iter().flat_map(|(parent, prefix)| {
@@ -30,12 +62,7 @@ fn find_postgres_below(root: &Path, preferred: Option<u32>) -> Option<PathBuf> {
             Some((major, entry.path().join("bin")))
         })
     });
-    let has_server = |bin: &PathBuf| bin.join("initdb").exists();
-    let newest = installed
-        .filter(|(_, bin)| has_server(bin))
-        .max_by_key(|(major, _)| (Some(*major) == preferred, *major));
-    let unversioned = ["usr/bin", "usr/local/pgsql/bin"].map(|bin| root.join(bin));
-    newest.map(|(_, bin)| bin).or_else(|| unversioned.into_iter().find(has_server))
+    installed.filter(|(_, bin)| has_server(bin))
 }
 
 #[cfg(test)]
@@ -60,5 +87,11 @@ mod tests {
             assert_eq!(find_postgres_below(root.path(), None), Some(bin));
         }
         assert_eq!(find_postgres_below(root.path(), Some(14)), Some(root.path().join("usr/pgsql-14/bin")));
+
+        assert_eq!(note_below(root.path()), None);
+        std::fs::rename(root.path().join("usr/pgsql-14"), root.path().join("usr/pgsql-99")).unwrap();
+        let note = note_below(root.path()).unwrap();
+        assert!(note.contains("PostgreSQL 99") && note.ends_with("usr/pgsql-17/bin"), "{note}");
+        assert_eq!(find_postgres_below(root.path(), Some(99)), Some(root.path().join("usr/pgsql-99/bin")));
     }
 }

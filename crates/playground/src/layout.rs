@@ -237,3 +237,11 @@ fn free_port() -> std::io::Result<u16> {
     }
     Err(std::io::Error::new(std::io::ErrorKind::AddrInUse, "no port between 20000 and 32000 is free"))
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_search_for_postgresql_ends_at_the_newest_supported_version() {
+        assert_eq!(postgres::version::TABLE.last().unwrap().major, host_config::NEWEST_MAJOR);
+    }
+}

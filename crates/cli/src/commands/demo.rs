@@ -55,6 +55,7 @@ struct Demo {
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let began = Instant::now();
+    crate::setup::note_default_postgres(args.pg_bin.as_deref());
     let options = ClusterOptions {
         dir: args.dir.clone(),
         nodes: Some(args.nodes),

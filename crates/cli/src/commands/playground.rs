@@ -79,6 +79,7 @@ pub struct DirArgs {
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     match args {
         Args::Up { at, nodes, wal_witness, base_port, pg_bin, durability, isolate, store } => {
+            crate::setup::note_default_postgres(pg_bin.as_deref());
             let options = ClusterOptions {
                 dir: at.dir.clone(),
                 nodes: *nodes,
