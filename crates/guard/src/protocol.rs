@@ -119,6 +119,9 @@ pub struct StartRequest {
     /// The file that receives stdout and stderr.
     pub log: PathBuf,
     pub run_as: RunAs,
+    /// The user's supplementary groups. The guard does not look them up, because a directory service can hang.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<u32>,
 }
 
 /// A message from the guard: a response, or an unsolicited event.

@@ -13,6 +13,8 @@ use nix::sys::mman::{MlockAllFlags, mlockall};
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, sigprocmask};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
+use nix::unistd::{Gid, setgid, setgroups, setuid};
+use os::RunAs;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::time::{
     ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, clock_gettime,
@@ -105,6 +107,27 @@ pub(crate) fn take_signals() -> std::io::Result<SignalFd> {
     Ok(SignalFd::with_flags(&set, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?)
 }
 
+/// Makes the child run as `user` with these supplementary groups, which `std` cannot set. Call this before
+/// [`die_with_parent`], whose signal a change of user clears.
+pub fn run_as(command: &mut Command, user: RunAs, groups: &[u32]) {
+    if user.is_current() {
+        return;
+    }
+    let groups: Vec<Gid> = groups.iter().copied().map(Gid::from_raw).collect();
+    // SAFETY: `std` makes the same three calls at this point, and the list was allocated before the fork.
+    unsafe {
+        command.pre_exec(move || {
+            match setgroups(&groups) {
+                // A user namespace can forbid this call and allow the others.
+                Ok(()) | Err(nix::errno::Errno::EPERM) => {}
+                Err(why) => return Err(why.into()),
+            }
+            setgid(user.gid.into())?;
+            Ok(setuid(user.uid.into())?)
+        });
+    }
+}
+
 /// Clears the child's signal mask and has the kernel send it `signal` when the forking thread exits. Call
 /// this only from a thread that lives as long as its process.
 pub fn die_with_parent(command: &mut Command, signal: Signal) {
@@ -177,7 +200,7 @@ pub(crate) fn spawn_postmaster(
     // have no access to this process's, such as `/root`.
     command.env_clear().envs(start.env.iter().cloned()).current_dir("/");
     command.stdin(Stdio::from(File::open("/dev/null")?)).stdout(log.try_clone()?).stderr(log);
-    start.run_as.apply(&mut command);
+    run_as(&mut command, start.run_as, &start.groups);
     // SAFETY: as above; setsid, umask, setpriority and write are plain system calls.
     unsafe {
         command.pre_exec(move || {

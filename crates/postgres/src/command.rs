@@ -7,12 +7,15 @@ pub mod temporary_server;
 pub mod watchdog;
 pub mod watched;
 
+use std::collections::BTreeMap;
+use std::ffi::CString;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use guard::sys;
 use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
+use nix::unistd::{Gid, Pid, getgrouplist};
+use os::sync::Mutex;
 use os::{RunAs, last_lines};
 
 use crate::error::{Error, Result};
@@ -50,8 +53,22 @@ fn environment_with(own: impl Fn(&str) -> Option<String>) -> Vec<(String, String
 pub fn command(program: &Path, args: &[String], run_as: RunAs, cwd: &Path) -> Command {
     let mut command = Command::new(program);
     command.args(args).env_clear().envs(environment()).current_dir(cwd).stdin(Stdio::null());
-    run_as.apply(&mut command);
+    sys::run_as(&mut command, run_as, &groups(run_as));
     command
+}
+
+/// The groups that a login of this user would have. They are looked up once, so that a directory service that
+/// hangs later cannot delay a failover.
+pub(crate) fn groups(user: RunAs) -> Vec<u32> {
+    static KNOWN: Mutex<BTreeMap<u32, Vec<u32>>> = Mutex::new(BTreeMap::new());
+    if user.is_current() {
+        return Vec::new();
+    }
+    let look_up = || {
+        let found = getgrouplist(&CString::new(user.name()?).ok()?, user.gid.into()).ok()?;
+        Some(found.into_iter().map(Gid::as_raw).collect())
+    };
+    KNOWN.lock().entry(user.uid).or_insert_with(|| look_up().unwrap_or_default()).clone()
 }
 
 /// A command with a niceness `nice` above the server's. A child would otherwise inherit the agent's priority

@@ -308,7 +308,13 @@ impl FakeAgent {
         let argv = ["/bin/sh", "-c", &script].map(ToString::to_string).to_vec();
         let log = pgdata.join("../server.log");
         let env = vec![("PATH".to_string(), "/usr/bin:/bin".to_string())];
-        match self.ask(&GuardCommand::Start(StartRequest { argv, env, log, run_as: RunAs::current() })) {
+        match self.ask(&GuardCommand::Start(StartRequest {
+            argv,
+            env,
+            log,
+            run_as: RunAs::current(),
+            groups: Vec::new(),
+        })) {
             GuardResponse::Started(pid) => pid,
             other @ (GuardResponse::Done | GuardResponse::Status(_) | GuardResponse::Failed(_)) => {
                 panic!("{other:?}")

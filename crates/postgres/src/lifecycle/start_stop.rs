@@ -149,7 +149,11 @@ impl Lifecycle {
             argv.extend(self.pg.config().command_line());
             let env = environment();
             let (log, run_as) = (self.pg.site.log.clone(), self.pg.site.run_as);
-            self.pg.site.guard.start(StartRequest { argv, env, log, run_as }).await?;
+            self.pg
+                .site
+                .guard
+                .start(StartRequest { argv, env, log, run_as, groups: crate::command::groups(run_as) })
+                .await?;
         }
         self.wait_ready().await
     }
