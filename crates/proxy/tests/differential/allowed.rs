@@ -138,11 +138,15 @@ pub const ALLOWED: &[AllowedDifference] = &[
         },
     },
     AllowedDifference {
-        reason: "after that error, executing the portal fails instead of counting as an empty query",
+        reason: "after a Bind failed on a changed result type or a missing table, its portal is not an empty query",
         applies: |at| {
             let is_empty = matches!(at.direct, [Reply::Other(text), ..] if text.starts_with("'I'"));
-            let fails = is_error(at.proxied, "25P02") || is_error(at.proxied, "34000");
-            (is_empty && at.history.has_changed_result && fails).then_some(Extent::Step)
+            let fails = match at.history.stale_error.as_deref()? {
+                "0A000" => is_error(at.proxied, "25P02"),
+                "42P01" => is_error(at.proxied, "34000"),
+                _ => false,
+            };
+            (is_empty && fails).then_some(Extent::Step)
         },
     },
     AllowedDifference {

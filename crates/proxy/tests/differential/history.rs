@@ -50,8 +50,8 @@ pub struct History {
     /// The latest step ran in a transaction that had already called `nextval`, directly or indirectly.
     pub drew_in_transaction: bool,
     pub has_reset_in_block: bool,
-    /// The open transaction has failed because the result type of a prepared statement changed.
-    pub has_changed_result: bool,
+    /// The first SQLSTATE of the open transaction from a step that used an outdated prepared statement.
+    pub stale_error: Option<String>,
     drew: bool,
     in_transaction: bool,
     /// The open transaction has changed settings, so its end may change them again.
@@ -90,9 +90,16 @@ impl History {
         }
         let failed = replies.iter().any(|reply| matches!(reply, Reply::Error { .. }));
         let was_idle = !self.in_transaction;
-        self.has_changed_result &= !was_idle;
-        self.has_changed_result |= self.stale_any
-            && replies.iter().any(|reply| matches!(reply, Reply::Error { code, .. } if code == "0A000"));
+        if was_idle {
+            self.stale_error = None;
+        }
+        for reply in replies {
+            if self.stale_any
+                && let Reply::Error { code, .. } = reply
+            {
+                self.stale_error.get_or_insert_with(|| code.clone());
+            }
+        }
         self.in_transaction = status(replies).is_some_and(|status| status != 'I');
         self.described_in_block &= self.in_transaction;
         let simple = matches!(action.requests(), [Request::Simple(statements)] if statements.len() == 1);
