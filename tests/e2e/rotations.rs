@@ -92,6 +92,15 @@ fn a_rotation_completes_after_its_coordinator_is_killed_at_any_step() {
                 rotation.interrupt(&cluster, steps, || {
                     assert!(playground::processes::send(agent, Signal::SIGKILL))
                 });
+                // The rotation may have completed just before the kill, which the others notice only later.
+                let is_back = || cluster.stage.pids(&nodes[0]).agent.is_some_and(|pid| pid != agent);
+                wait_until(is_back, "the next agent").await;
+                let api = &cluster.stage.document().nodes[0].api;
+                wait_until(
+                    || std::net::TcpStream::connect(api.trim_start_matches("http://")).is_ok(),
+                    "its API",
+                )
+                .await;
                 wait_until(|| read(&cluster, &nodes[2], rotation.used) != old, "the new credentials").await;
                 rotation.wait_until_outcome(&cluster, nodes, "completed").await;
                 cluster.whole().await;
