@@ -15,7 +15,7 @@ const SETUP: &str = "CREATE USER clerk; CREATE ROLE auditor ROLE clerk; CREATE T
     ALTER ROLE clerk SET session_preload_libraries = auto_explain; ALTER ROLE clerk SET auto_explain.log_verbose = 1";
 const STATE: &str = "SELECT session_user, current_user, '01/02/03'::date, current_setting('application_name'),
     current_setting('auto_explain.log_verbose', true),
-    current_setting('transaction_read_only'), current_setting('work_mem'), nullif(current_setting('app.desk', true), '')";
+    current_setting('transaction_read_only'), current_setting('work_mem'), nullif(current_setting('app.site', true), '')";
 const WRITE: &str = "INSERT INTO visits DEFAULT VALUES";
 
 /// A port and a database name.
@@ -118,16 +118,16 @@ fn a_session_begins_with_the_same_state_from_every_source() {
 
 fn settings_of_a_login_trigger_reach_every_client(servers: &mut Servers) {
     servers.admin.rows(
-        "CREATE FUNCTION seat() RETURNS text LANGUAGE sql AS $$SELECT set_config('app.desk', session_user, false)$$;
+        "CREATE FUNCTION set_site() RETURNS text LANGUAGE sql AS $$SELECT set_config('app.site', session_user, false)$$;
          CREATE FUNCTION greet() RETURNS event_trigger LANGUAGE plpgsql SECURITY DEFINER
-         AS $$BEGIN SET work_mem = '7MB'; SET log_statement = ddl; PERFORM seat(); CREATE TEMP TABLE basket ();
+         AS $$BEGIN SET work_mem = '7MB'; SET log_statement = ddl; PERFORM set_site(); CREATE TEMP TABLE basket ();
          END$$;
          CREATE EVENT TRIGGER greet ON login EXECUTE FUNCTION greet()",
     );
     wait_for_change(servers, &[STATE]);
     for parameters in [&[][..], &["application_name=till"], &[]] {
         compare(servers, BOTH_MODES, |to, _| {
-            to.session("clerk", parameters, &[STATE, WRITE, "SET app.desk = 1", STATE])
+            to.session("clerk", parameters, &[STATE, WRITE, "SET app.site = 1", STATE])
         });
         compare(servers, &[IN_SESSION_MODE], |to, _| {
             to.session("postgres", parameters, &["TABLE basket", "INSERT INTO basket SELECT"])
@@ -199,7 +199,7 @@ fn session_mode_keeps_what_transaction_mode_cannot() {
     compare(&mut start(), &[IN_SESSION_MODE], |to, admin| {
         admin.rows("TRUNCATE visits RESTART IDENTITY; ALTER ROLE clerk RESET work_mem");
         let mut client = to.connect("clerk", &[]);
-        let hidden = "DO $$BEGIN EXECUTE reverse('7 = ksed.ppa TES'); END$$";
+        let hidden = "DO $$BEGIN EXECUTE reverse('7 = etis.ppa TES'); END$$";
         run(&mut client, &[WRITE, hidden]);
         let pid = client.rows("SELECT pg_backend_pid()");
         admin.rows("ALTER ROLE clerk SET work_mem = '9MB'");
