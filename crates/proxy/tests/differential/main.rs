@@ -25,8 +25,8 @@ use statements::{FEATURES, Feature};
 
 const QUICK_SEEDS: &str = "1..151";
 /// Seeds that once found a fault. They run with the quick set.
-const REGRESSION_SEEDS: [u64; 13] =
-    [715, 997, 1202, 2007, 2470, 1659, 1725, 2678, 4744, 5211, 5795, 6478, 6552];
+const REGRESSION_SEEDS: [u64; 14] =
+    [715, 997, 1202, 2007, 2470, 1659, 1725, 2678, 4744, 5211, 5300, 5795, 6478, 6552];
 const PROGRESS_INTERVAL: u64 = 500;
 /// Seeds are shared among this many servers at most, one for each core.
 const SERVERS_MAX: usize = 4;

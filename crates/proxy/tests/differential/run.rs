@@ -172,7 +172,10 @@ fn close_unnamed(client: &mut Client) {
 /// Waits until the client's backend is in `pg_sleep`, and evaluates `columns` on its activity row. Returns
 /// false if the request ended first.
 fn wait_until_asleep(servers: &mut Servers, client: &mut Client, columns: &str) -> bool {
-    let query = format!("SELECT {columns} FROM pg_stat_get_activity(NULL) WHERE wait_event = 'PgSleep'");
+    // The proxy also sleeps on the server, while it waits for the function catalog.
+    let query = format!(
+        "SELECT {columns} FROM pg_stat_get_activity(NULL) WHERE wait_event = 'PgSleep' AND query LIKE '%pg_sleep(600)%'"
+    );
     let mut asleep = false;
     wait_until(WAIT_TIMEOUT, || {
         asleep = !servers.admin.rows(&query).is_empty();

@@ -130,15 +130,17 @@ fn start_postgres() -> Server {
     let (bin, dir) = (pg_bin_from("TANIST_DIFFERENTIAL_BIN"), temp_dir_on_disk());
     initdb(&bin, &dir.path().join("pgdata"), &[]);
     // The workloads cause many errors, which would fill the log in a long run.
-    let settings = [
+    let mut settings = vec![
         "log_min_messages=panic",
         "autovacuum=off",
         "jit=off",
         "shared_buffers=32MB",
         "max_connections=20",
         "max_wal_size=64MB",
-        "escape_string_warning=off",
     ];
+    if test_support::pg_major(&bin) < 19 {
+        settings.push("escape_string_warning=off");
+    }
     Server::spawn(&bin, dir, &settings)
 }
 
