@@ -190,6 +190,19 @@ fn switchover_with_a_longer_grace_period_lets_a_transaction_finish_and_can_be_ca
         wait_until_async(async || listener.has_received_all().await, "both notifications").await;
         let unlock = "pg_advisory_unlock(-7)";
         assert!(is_true(&listener.client, &format!("{unlock} AND {unlock} AND NOT {unlock}")).await);
+
+        // The period also leaves time to move many sessions, each of which needs a login.
+        let mut holders = Vec::new();
+        for key in 100..220 {
+            let holder = client(&url).await;
+            holder.batch_execute(&format!("SELECT pg_advisory_lock({key})")).await.unwrap();
+            holders.push((key, holder));
+        }
+        cluster.whole().await;
+        cluster.hand_over().await;
+        for (key, holder) in holders {
+            assert!(is_true(&holder, &format!("pg_advisory_unlock({key})")).await);
+        }
         cluster.end().await;
     });
 }

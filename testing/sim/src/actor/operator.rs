@@ -227,9 +227,14 @@ pub fn fresh(world: &mut World, name: &NodeId, kind: NodeKind) -> HostIndex {
     world.add(name, kind)
 }
 
-/// Sets `failure_detection_ms`.
+/// Sets `failure_detection_ms`, and optionally the duration of a read lease.
 fn detection(mut settings: Settings, line: &ScenarioLine) -> Result<Change, String> {
     let ms = line.word(1).parse().map_err(|_| "detection MILLISECONDS")?;
+    if line.word(2) == "lease" {
+        let lease_ms: u64 = line.word(3).parse().map_err(|_| "lease MILLISECONDS")?;
+        settings.timing.grant_ms = lease_ms;
+        settings.timing.grant_wait_ms = lease_ms + lease_ms / 10;
+    }
     settings.set_failure_detection(ms, settings.timing.async_wait_ms).map_err(|e| e.to_string())?;
     Ok(Change::SetSettings { settings: Box::new(settings), from: None })
 }

@@ -15,7 +15,7 @@
 //! switchover [n2] | failover [n2] [losing n1,n3] | pause | resume | reinit n2 | remove n2 | add n4
 //! durability quorum | durability quorum-relaxed | durability async | acks 2
 //! restart [n1 n2] [leader-first] [anyway] | maintenance n2 on | maintenance n2 off | reload
-//! detection 5000                          set failure_detection_ms
+//! detection 5000 [lease 1000]             set failure_detection_ms, and timing.grant_ms
 //! tag n3 zone=b upstream=n2 no_sync       set tags; also no_failover, no_vote and delay_s=5
 //! zones on                                make commits wait for a standby in another zone
 //! maybe switchover n2                     run an operator command and ignore any failure

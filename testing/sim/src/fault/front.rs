@@ -12,7 +12,7 @@
 //! expect told x1 done within 5s | expect told x1 40001 within 5s | expect untold x1 for 2s
 //! expect once x1 | expect never x1         how often x1 is committed on the primary
 //! expect reached "text" | unreached "text" whether this coverage mark was reached
-//! expect leased p1 within 1s               the proxy holds a read lease
+//! expect leased p1 within 1s               the proxy holds a read lease; unleased is the opposite
 //! expect fronted within 60s                every application has completed a write since the last calm
 //! ```
 
@@ -157,6 +157,7 @@ pub fn condition(line: &ScenarioLine) -> Option<FrontCheck> {
         }
         "unreached" => Box::new(move |w| !w.marks.contains(&name)),
         "leased" => Box::new(move |w| proxy_at(w, &name).is_ok_and(|p| w.leased(p).is_some())),
+        "unleased" => Box::new(move |w| proxy_at(w, &name).is_ok_and(|p| w.leased(p).is_none())),
         "fronted" => Box::new(|w| {
             let served = |a: &App| a.pause().is_none() || a.done_at > w.front.calmed_at;
             w.front.apps.iter().all(served)

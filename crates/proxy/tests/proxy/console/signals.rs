@@ -4,7 +4,9 @@ use nix::sys::signal::Signal::{SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use tokio_postgres::{Client, NoTls};
 
 use super::process::{ProxyProcess, value};
-use crate::harness::{Postgres, code_and_message, refused, run_test, wait_until, wait_until_closed};
+use crate::harness::{
+    Postgres, code_and_message, refused, run_proxy, run_test, wait_until, wait_until_closed, wait_until_some,
+};
 
 async fn ini(postgres: &Postgres) -> ProxyProcess {
     let server = format!("host=127.0.0.1 port={} dbname=postgres", postgres.port);
@@ -91,6 +93,17 @@ fn during_a_shutdown_queued_clients_are_disconnected_and_the_local_console_answe
         assert_eq!(code, "57P01");
         assert_eq!(open(local, "postgres", "shop").await.err().unwrap(), "57P03");
         open(local, "pgbouncer", "pgbouncer").await.unwrap().batch_execute("show pools").await.unwrap();
+        // A successor can have the same port meanwhile, with another socket directory.
+        let other = test_support::temp_dir();
+        let other_dir = other.path().to_str().unwrap();
+        run_proxy(&format!(
+            "listen = ['127.0.0.1:{}']\nunix_socket.dir = '{other_dir}'\nauth.kind = 'trust'\nserver = [{{ address = '{}' }}]",
+            proxy.port,
+            postgres.address()
+        ));
+        for host in ["127.0.0.1", other_dir] {
+            wait_until_some("no successor", async || open(host, "postgres", "postgres").await.ok()).await;
+        }
         busy.batch_execute("commit").await.unwrap();
         proxy.wait_until_exited().await;
         assert!(!dir.join(format!(".s.PGSQL.{}", proxy.port)).exists());
