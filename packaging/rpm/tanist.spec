@@ -19,10 +19,11 @@ to the current primary.
 
 %install
 mkdir -p "%{buildroot}"
-cp -a "%{_sourcedir}/usr" "%{buildroot}/"
+cp -a "%{_sourcedir}/etc" "%{_sourcedir}/usr" "%{buildroot}/"
 
 %files
 %defattr(-,root,root,-)
+%config(noreplace) /etc/needrestart/conf.d/tanist.conf
 /usr/bin/tanist
 /usr/lib/systemd/system/*.service
 /usr/share/bash-completion/completions/tanist

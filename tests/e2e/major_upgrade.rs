@@ -405,6 +405,46 @@ fn soak_standby_that_lacks_one_update_is_cloned_although_the_old_programs_are_go
 }
 
 #[test]
+fn soak_upgrade_keeps_multixacts_and_large_objects_on_19() {
+    // A lock and an update by a subtransaction leave each old row version with a multixact, which hides it.
+    const MULTIXACTS: &str = "ALTER TABLE stock SET (autovacuum_enabled = off);
+        DO $$ BEGIN FOR n IN 1..900 LOOP
+            PERFORM FROM stock WHERE id = n FOR KEY SHARE;
+            BEGIN UPDATE stock SET tags = tags || n WHERE id = n; EXCEPTION WHEN division_by_zero THEN END;
+        END LOOP; END $$;
+        CREATE ROLE archivist; GRANT SELECT ON LARGE OBJECT 4711 TO archivist;
+        SELECT count(lo_from_bytea(0, md5(n::text)::bytea)) FROM generate_series(1, 500) n";
+    const OBJECTS: &str = "SELECT md5(string_agg(concat(oid, lomacl, lo_get(oid)), '' ORDER BY oid)) FROM pg_largeobject_metadata";
+    const MEMBERS: &str = "SELECT md5(string_agg(m::text, '')) FROM generate_series(1, 800) n, pg_get_multixact_members(n::text::xid) m";
+    run_test(async {
+        let new = release("19");
+        // Both versions must use one libc.
+        let old = new.join("../../18/bin").canonicalize().unwrap();
+        let cluster = begin("major-19", |o| o.pg_bin = Some(old)).await;
+        let primary = cluster.leader().await;
+        sql(&cluster, &primary, "ALTER DATABASE postgres SET standard_conforming_strings = off");
+        assert_fails(upgrade(&cluster, &new), "non-standard string literals");
+        sql(&cluster, &primary, "ALTER DATABASE postgres RESET ALL");
+        tanist(&cluster, &["settings", "set", "io_workers=2"]);
+        assert_fails(upgrade(&cluster, &new), "io_workers");
+        tanist(&cluster, &["settings", "set", "io_workers="]);
+        let rule = "host all dialup all radius radiusservers=127.0.0.1 radiussecrets=hush";
+        tanist(&cluster, &["settings", "hba", "add", rule]);
+        assert_fails(upgrade(&cluster, &new), "radius");
+        tanist(&cluster, &["settings", "hba", "remove", rule]);
+
+        sql(&cluster, &primary, MULTIXACTS);
+        let before = [OBJECTS, MEMBERS].map(|query| sql(&cluster, &primary, query));
+        upgrade_and_check(&cluster, &new).await;
+        for node in cluster.stage.plan.data_nodes() {
+            assert_eq!([OBJECTS, MEMBERS].map(|query| sql(&cluster, node, query)), before, "{}", node.name);
+            assert_eq!(sql(&cluster, node, "SHOW max_locks_per_transaction"), "128");
+        }
+        fail_over_and_end(cluster).await;
+    });
+}
+
+#[test]
 fn soak_upgrade_from_17_keeps_logical_slots_and_an_emptied_member_clones_the_new_version() {
     run_test(async {
         let (new, cluster) = (release("18"), begin("major-17", |o| o.pg_bin = Some(release("17"))).await);

@@ -4,11 +4,11 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::PathBuf;
 
+use cluster::postgres_version::Version;
 use fault_matrix::fault;
 use playground::layout::PlannedNode;
 use postgres::layout::TRIGGER_FILE;
 use postgres::programs::Programs;
-use postgres::version::Version;
 use serde_json::Value;
 
 use crate::doctor::{is_well, wait_until_reported};

@@ -42,21 +42,48 @@ fn logical_subscriber_misses_no_change_across_a_failover() {
         let cluster = TestCluster::begin_with("slots", |o| o.pg_bin = Some(release("17"))).await;
         tanist(&cluster, &["settings", "set", "wal_level=logical"]);
         tanist(&cluster, &["restart"]);
-        let first = cluster.leader().await;
-        let ask = |sql: &str| local_sql(&cluster, &first, sql);
-        ask("CREATE TABLE sold (id integer PRIMARY KEY)");
-        ask("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding', false, false, true)");
-        ask("INSERT INTO sold SELECT generate_series(1, 50)");
-        let mut seen = BTreeSet::new();
-        read_until_copied(&cluster, &first, &mut seen).await;
-        // The former primary's original slot must be replaced by a synchronized copy.
-        cluster.hand_over().await;
-        let leader = cluster.leader().await;
-        read_until_copied(&cluster, &leader, &mut seen).await;
-        check_decoding_continues_after_failover(&cluster, &leader, seen).await;
-        cluster.whole().await;
+        check_synchronized_slot(&cluster).await;
         cluster.end().await;
     });
+}
+
+#[test]
+fn soak_slot_at_wal_level_replica_survives_a_failover_on_19() {
+    run_test(async {
+        let cluster = TestCluster::begin_with("slots-19", |o| o.pg_bin = Some(release("19"))).await;
+        let sends_no_feedback = || {
+            let sends = "SELECT pg_is_in_recovery() AND current_setting('hot_standby_feedback')::bool";
+            cluster
+                .stage
+                .plan
+                .data_nodes()
+                .all(|n| try_local_sql(&cluster, n, sends).is_ok_and(|sends| sends == "f"))
+        };
+        assert!(sends_no_feedback());
+        check_synchronized_slot(&cluster).await;
+        let leader = cluster.leader().await;
+        assert_eq!(local_sql(&cluster, &leader, "SHOW wal_level"), "replica");
+        local_sql(&cluster, &leader, "SELECT pg_drop_replication_slot('cdc')");
+        wait_until(sends_no_feedback, "the feedback to end with the last slot").await;
+        cluster.end().await;
+    });
+}
+
+/// Takes a new slot through a switchover and a failover.
+async fn check_synchronized_slot(cluster: &TestCluster) {
+    let first = cluster.leader().await;
+    let ask = |sql: &str| local_sql(cluster, &first, sql);
+    ask("CREATE TABLE sold (id integer PRIMARY KEY)");
+    ask("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding', false, false, true)");
+    ask("INSERT INTO sold SELECT generate_series(1, 50)");
+    let mut seen = BTreeSet::new();
+    read_until_copied(cluster, &first, &mut seen).await;
+    // The former primary's original slot must be replaced by a synchronized copy.
+    cluster.hand_over().await;
+    let leader = cluster.leader().await;
+    read_until_copied(cluster, &leader, &mut seen).await;
+    check_decoding_continues_after_failover(cluster, &leader, seen).await;
+    cluster.whole().await;
 }
 
 #[test]

@@ -28,7 +28,7 @@ pub const EDGES: &[(&str, &[&str])] = &[
     ("integrations", &["cluster", "reference-page"]),
     ("store", &["test-support", "http-client", "consensus", "peers", "text-file", "cluster"]),
     // Programs.
-    ("doctor", &["assess", "api"]),
+    ("doctor", &["assess", "api", "cluster"]),
     ("agent", &["assess", "failover", "store", "peers", "postgres", "guard", "wal", "os", "rds", "integrations", "api",
         "backup", "doctor", "host-config", "text-file", "cluster", "reference-page"]),
     ("proxy", &["test-support", "route", "wire", "peers", "rds", "api", "host-config", "os", "text-file", "cluster", "reference-page"]),

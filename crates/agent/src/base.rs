@@ -6,6 +6,7 @@ pub(crate) mod cluster_view;
 pub(crate) mod context;
 pub(crate) mod digest;
 pub(crate) mod durable_state;
+pub(crate) mod environment;
 pub(crate) mod error;
 pub(crate) mod failing_proxies;
 pub(crate) mod heartbeat;

@@ -270,6 +270,7 @@ fn wal_witness(config: &HostConfig, identity: &Identity, secrets: &Keyring) -> O
 }
 
 fn local_server(config: &HostConfig, guard: Guard, secrets: &Keyring) -> Result<LocalServer, StartError> {
+    crate::base::environment::load(config)?;
     let (bin_dir, port, listen) = match &config.postgres {
         Some(p) => (p.bin_dir.clone(), p.port, p.listen.clone()),
         None => (PathBuf::new(), 0, Vec::new()),

@@ -139,6 +139,8 @@ pub struct ServerDiagnostics {
     pub slots: Vec<SlotDiagnostics>,
     /// Roles and databases that override `synchronous_commit`.
     pub commit_overrides: Vec<CommitOverride>,
+    /// The enabled subscriptions.
+    pub subscriptions: Vec<Subscription>,
     /// Pending prepared transactions.
     pub prepared: Vec<PreparedTransaction>,
     /// Long-running client transactions, oldest first.
@@ -204,6 +206,18 @@ pub struct CommitOverride {
     pub database: String,
     /// The configured value.
     pub value: String,
+}
+
+/// A subscription of logical replication.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Subscription {
+    /// Name of the subscription.
+    pub name: String,
+    /// Name of its database.
+    pub database: String,
+    /// The value of `synchronous_commit` with which it applies changes.
+    pub synchronous_commit: String,
 }
 
 /// A prepared transaction.

@@ -178,7 +178,7 @@ pub fn remarks(state: &ClusterState, new: &Settings) -> Vec<String> {
     all.extend(async_wait_remark(old, new));
     all.extend(backup::remark(&old.backup, &new.backup));
     if is_logical(&old.parameters) && !is_logical(&new.parameters) {
-        all.push("Each server drops its logical slots at its next start.".to_string());
+        all.push("Each server before PostgreSQL 19 drops its logical slots at its next start.".to_string());
     }
     all.extend(override_remarks(old, new));
     for (name, least) in [

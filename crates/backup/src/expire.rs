@@ -1,11 +1,20 @@
 //! Removes expired backups and WAL, and exempts backups from that. Only the primary may call these functions.
 
+use std::time::Duration;
+
+use cluster::CodedError;
 use failover::backup::{Coverage, Expiry};
+use os::sync::Mutex;
+use postgres::command::watchdog::Watchdog;
+use postgres::command::watched;
 
 use crate::catalog::HOLD_ANNOTATION;
 use crate::error::{Error, Result};
-use crate::pgbackrest::Pgbackrest;
-use crate::process::{self, TRANSFER_LIMIT};
+use crate::pgbackrest::{ERROR_BYTES_MAX, Pgbackrest};
+use crate::process;
+
+/// Longer than usual, because removing files from a directory shows little progress.
+const STALL_LIMIT: Duration = Duration::from_secs(3600);
 
 impl Pgbackrest {
     /// The full backups that `expiry` removes. They include older ones that `coverage` does not know, such as those
@@ -51,8 +60,26 @@ impl Pgbackrest {
 
     /// Runs a pgBackRest command that changes the repository, and returns its warnings.
     async fn change(&self, name: &'static str, options: &[&str]) -> Result<String> {
-        let command = self
-            .command(&[&[name, "--log-level-console=warn", "--log-level-stderr=error"], options].concat());
-        process::output(command, TRANSFER_LIMIT * 6).await.map_err(|why| Error::Failed(name, why))
+        let command =
+            self.command(&[&[name, "--log-level-console=warn", "--log-level-stderr=off"], options].concat());
+        let output = Mutex::new(String::new());
+        let collect = |line: &str| {
+            let mut output = output.lock();
+            if line.contains("ERROR: ") {
+                output.clear();
+            }
+            if output.len() < ERROR_BYTES_MAX {
+                output.extend([line, "\n"]);
+            }
+            true
+        };
+        let ended =
+            watched::run("pgbackrest", command, &Watchdog::counting_reads(STALL_LIMIT), collect).await;
+        let output = output.lock().clone();
+        match ended {
+            Ok(()) => Ok(output),
+            Err(_) if output.contains("ERROR: ") => Err(Error::Failed(name, process::summary(&output))),
+            Err(why) => Err(Error::Failed(name, CodedError::of(why).message().to_string())),
+        }
     }
 }

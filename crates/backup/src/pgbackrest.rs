@@ -21,7 +21,7 @@ use crate::process::{self, REQUEST_LIMIT, TRANSFER_LIMIT};
 
 /// The first version with annotations.
 const VERSION_MIN: (u32, u32) = (2, 41);
-const ERROR_BYTES_MAX: usize = 2000;
+pub(crate) const ERROR_BYTES_MAX: usize = 2000;
 /// pgBackRest warns of these although it handles them, for example after every failover.
 const ROUTINE_WARNINGS: [&str; 5] = [
     "resumable backup",
@@ -97,18 +97,29 @@ impl Pgbackrest {
         format!("{} archive-push %p", process::quoted(&self.command_line()).replace('%', "%%"))
     }
 
-    /// Checks that the program exists and is recent enough.
+    /// Checks that the program exists, is recent enough, and takes no options from the environment.
     pub async fn check_version(&self) -> Result<()> {
+        let environment = postgres::command::environment();
+        if let Some((name, _)) = environment.iter().find(|(name, _)| name.starts_with("PGBACKREST_")) {
+            let why = format!(
+                "{name} would override the backup settings; remove it from postgres.environment_file"
+            );
+            return Err(Error::Repository(why));
+        }
+        self.version().await.map(drop)
+    }
+
+    pub(crate) async fn version(&self) -> Result<(u32, u32)> {
         if !self.program.is_absolute() {
             return Err(Error::NotInstalled("it was not found in PATH".into()));
         }
         let mut command = process::background(&self.program, 0, self.run_as);
         command.arg("version");
         let printed = process::output(command, REQUEST_LIMIT).await.map_err(Error::NotInstalled)?;
-        if version(&printed) < Some(VERSION_MIN) {
-            return Err(Error::NotInstalled(format!("found '{}'", printed.trim())));
+        match version(&printed) {
+            Some(found) if found >= VERSION_MIN => Ok(found),
+            Some(_) | None => Err(Error::NotInstalled(format!("found '{}'", printed.trim()))),
         }
-        Ok(())
     }
 
     /// The file that [`Self::configure`] writes.

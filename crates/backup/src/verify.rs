@@ -145,7 +145,7 @@ async fn check_pages(pgdata: &Path, programs: &Programs, run_as: RunAs) -> Resul
     if ControlFile::read(pgdata).map_err(postgres::Error::from)?.checksum_version == 0 {
         return Ok(());
     }
-    let name = if programs.version.major() < 12 { "pg_verify_checksums" } else { "pg_checksums" };
+    let name = programs.differences.checksum_program;
     let mut command = process::background(&programs.path(name), 0, run_as);
     command.arg("-D").arg(pgdata);
     Ok(watched::run(name, command, &Watchdog::counting_reads(STALL_LIMIT), |line| !line.starts_with(name))

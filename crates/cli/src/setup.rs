@@ -68,7 +68,7 @@ pub struct HostArgs {
     /// Directory for the PostgreSQL data and the state of this member.
     #[arg(long, default_value = "/var/lib/tanist")]
     data_dir: PathBuf,
-    /// Directory of the PostgreSQL binaries [default: the version of the data, or the newest installed].
+    /// Directory of the PostgreSQL binaries [default: the version of the data, or the newest supported].
     #[arg(long, value_name = "DIR")]
     pub pg_bin: Option<PathBuf>,
     /// Run PostgreSQL in this systemd unit, such as postgresql@15-main [default: Tanist's unit].

@@ -47,6 +47,7 @@ pub mod mutant;
 pub mod operation;
 pub mod plan;
 pub mod policy;
+pub mod postgres_version;
 mod protocol;
 mod query;
 pub mod rds;

@@ -73,6 +73,7 @@ pub fn pace(socket: &OwnedFd, bytes_per_second: u32, unsent_bytes: u32) -> std::
 const NICE: i32 = -10;
 /// The agent's `oom_score_adj`: the OOM killer picks it late, but before the guard.
 const AGENT_OOM: &str = "-900";
+const POSTMASTER_OOM: &str = "-900";
 
 /// Makes the guard adopt orphans. As far as privileges allow, also locks its memory, exempts it from the OOM
 /// killer and gives it real-time priority.
@@ -219,7 +220,9 @@ pub(crate) fn spawn_postmaster(
     unsafe {
         command.pre_exec(|| Ok(sigprocmask(SigmaskHow::SIG_BLOCK, Some(&Signal::SIGHUP.into()), None)?));
     }
-    spawn(&mut command, "0")
+    // As in PostgreSQL's packages, the postmaster is spared if its children give up that protection.
+    let is_spared = start.env.iter().any(|(name, _)| name == "PG_OOM_ADJUST_FILE");
+    spawn(&mut command, if is_spared { POSTMASTER_OOM } else { "0" })
 }
 
 /// Sets the nice value without lowering the I/O priority, which follows it by default (`ioprio_set(2)`).

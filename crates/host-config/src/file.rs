@@ -118,6 +118,7 @@ fn of_postgres(p: &PostgresSection) -> Vec<(&'static str, String)> {
     let mut keys =
         vec![("bin_dir", value(&p.bin_dir)), ("port", value(p.port)), ("listen", value(&p.listen))];
     keys.extend(p.unit.as_ref().map(|unit| ("unit", value(unit))));
+    keys.extend(p.environment_file.as_ref().map(|file| ("environment_file", value(file))));
     keys
 }
 
@@ -196,6 +197,7 @@ mod tests {
                 port: 5432,
                 listen: vec!["fd00::1".into()],
                 socket_dir: None,
+                environment_file: Some("/etc/tanist/postgres.env".into()),
                 unit: None,
             }),
             proxy: Some(ProxyPorts {

@@ -169,6 +169,10 @@ pub struct PostgresSection {
     /// Limits: without `.service`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unit: Option<String>,
+    /// File with environment variables for PostgreSQL and its programs, as lines of `NAME = 'value'`.
+    /// Limits: absolute path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub environment_file: Option<PathBuf>,
 }
 
 /// The proxy on a member's host.
@@ -330,6 +334,11 @@ impl HostConfig {
         Ok(config)
     }
 
+    #[must_use]
+    pub fn environment_file(&self) -> Option<&Path> {
+        self.postgres.as_ref()?.environment_file.as_deref()
+    }
+
     pub fn check(&self) -> Result<(), String> {
         if !self.data_dir.is_absolute() {
             return Err("data_dir must be an absolute path".into());
@@ -343,6 +352,9 @@ impl HostConfig {
         for (key, all) in addresses.into_iter().chain(self.join.iter().map(|a| ("join", a))) {
             let checked = split_addresses(all).try_for_each(check_address);
             checked.map_err(|why| format!("{key} = \"{all}\": {why}"))?;
+        }
+        if self.environment_file().is_some_and(Path::is_relative) {
+            return Err("postgres.environment_file must be an absolute path".into());
         }
         self.hooks.check()?;
         self.log.check()?;

@@ -2,8 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-/// A later major version is chosen only for its own data, or if no other is installed.
-pub const NEWEST_MAJOR: u32 = 18;
+use cluster::postgres_version::NEWEST_MAJOR;
 
 /// A note for the operator if [`find_postgres`] passes over a version that is too new.
 #[must_use]
@@ -42,6 +41,7 @@ fn note_below(root: &Path) -> Option<String> {
     ))
 }
 
+/// An unsupported major version is chosen only for its own data, or if no other is installed.
 fn find_postgres_below(root: &Path, preferred: Option<u32>) -> Option<PathBuf> {
     let best = versioned_below(root)
         .max_by_key(|(major, _)| (Some(*major) == preferred, *major <= NEWEST_MAJOR, *major));

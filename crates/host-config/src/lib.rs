@@ -10,6 +10,7 @@
 mod access;
 mod address;
 pub mod address_book;
+pub mod environment;
 pub mod file;
 mod first_start;
 mod host;
@@ -32,7 +33,7 @@ pub use host::{
     ConfigError, Hooks, HostConfig, InitialMember, ListenAddresses, PostgresSection, ProxyPorts, TlsFiles,
     check_unit, host_port, split_addresses, wal_max_mb,
 };
-pub use installed::{NEWEST_MAJOR, find_postgres, find_postgres_preferring, note_on_newer_postgres};
+pub use installed::{find_postgres, find_postgres_preferring, note_on_newer_postgres};
 pub use log::{LogFormat, LogSection};
 pub use restore::RestoreSection;
 pub use variables::UnknownVariable;

@@ -30,7 +30,7 @@ pub struct ClusterOptions {
     pub wal_witness: bool,
     /// The first port. `None` selects the documented defaults, and 0 selects free ports.
     pub base_port: Option<u16>,
-    /// PostgreSQL's `bin` directory; by default, that of the newest installed version.
+    /// PostgreSQL's `bin` directory; by default, that of the newest supported version.
     pub pg_bin: Option<PathBuf>,
     pub durability: Option<Durability>,
     /// The `tanist` binary to run; by default, the current executable.
@@ -236,12 +236,4 @@ fn free_port() -> std::io::Result<u16> {
         }
     }
     Err(std::io::Error::new(std::io::ErrorKind::AddrInUse, "no port between 20000 and 32000 is free"))
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_search_for_postgresql_ends_at_the_newest_supported_version() {
-        assert_eq!(postgres::version::TABLE.last().unwrap().major, host_config::NEWEST_MAJOR);
-    }
 }

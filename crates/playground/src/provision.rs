@@ -85,6 +85,7 @@ impl Plan {
             port: node.postgres,
             listen: vec![node.address.clone()],
             socket_dir: None,
+            environment_file: None,
             unit: None,
         };
         HostConfig {

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
+use std::sync::OnceLock;
 
 use guard::sys;
 use nix::sys::signal::{Signal, killpg};
@@ -20,10 +21,13 @@ use os::{RunAs, last_lines};
 
 use crate::error::{Error, Result};
 
-/// The fixed environment of every program and of the postmaster. The C locale keeps messages identical on all
-/// hosts. `PG*`, `HOME` and `LD_*` are omitted, because they could change how a program connects.
-pub const ENVIRONMENT: [(&str, &str); 4] =
-    [("PATH", "/usr/local/bin:/usr/bin:/bin"), ("LC_ALL", "C"), ("LANG", "C"), ("TZ", "UTC")];
+const PATH: &str = "/usr/local/bin:/usr/bin:/bin";
+/// The default environment of every program and of the postmaster. The C locale keeps messages identical on all
+/// hosts. `PG*`, `HOME` and `LD_*` are not inherited, because they could change how a program connects.
+const ENVIRONMENT: [(&str, &str); 4] = [("PATH", PATH), ("LC_ALL", "C"), ("LANG", "C"), ("TZ", "UTC")];
+
+/// The operator's variables. Like the process's own environment, they are fixed at its start.
+static CONFIGURED: OnceLock<BTreeMap<String, String>> = OnceLock::new();
 
 /// Groups of environment variables that child processes inherit. None holds a secret.
 const INHERITED: [&[&str]; 3] = [
@@ -34,10 +38,21 @@ const INHERITED: [&[&str]; 3] = [
     &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
 ];
 
-/// `ENVIRONMENT`, plus each `INHERITED` group whose variables are all set in this process.
+/// Adds `variables` to the environment of all programs. Only the first call has an effect.
+pub fn configure_environment(mut variables: BTreeMap<String, String>) {
+    if let Some(path) = variables.get_mut("PATH") {
+        *path = format!("{path}:{PATH}");
+    }
+    let _ = CONFIGURED.set(variables);
+}
+
+/// `ENVIRONMENT`, each `INHERITED` group whose variables are all set in this process, and the operator's variables.
+/// A later entry overrides an earlier one.
 #[must_use]
 pub fn environment() -> Vec<(String, String)> {
-    environment_with(|name| std::env::var(name).ok())
+    let mut all = environment_with(|name| std::env::var(name).ok());
+    all.extend(CONFIGURED.get().cloned().unwrap_or_default());
+    all
 }
 
 fn environment_with(own: impl Fn(&str) -> Option<String>) -> Vec<(String, String)> {

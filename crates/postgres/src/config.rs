@@ -38,7 +38,7 @@ use os::{RunAs, durable};
 use crate::error::{Error, Result};
 use crate::layout::{MAIN_CONF, MEMBER_CONF, NodeDir, SYNC_CONF, UPSTREAM_CONF};
 use crate::quote::setting_line;
-use crate::version::VersionFeatures;
+use cluster::postgres_version::VersionFeatures;
 
 pub use upstream::{Transport, Upstream};
 pub use wal::StandbyMinimums;
@@ -349,7 +349,7 @@ pub fn write_rule(dir: &NodeDir, rule: &SyncRule, features: &VersionFeatures, ow
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::version::TABLE;
+    use cluster::postgres_version::TABLE;
 
     pub(crate) fn config() -> ServerConfig {
         let (node, listen) = ("n1".to_string(), vec!["127.0.0.1".to_string()]);

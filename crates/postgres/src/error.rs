@@ -7,6 +7,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cluster::postgres_version::{NEWEST_MAJOR, OLDEST_MAJOR};
 use cluster::{Lsn, Timeline};
 
 use wal::WalError;
@@ -22,7 +23,9 @@ pub enum Error {
     Os(#[from] os::Error),
     #[error("TAN0402: could not find PostgreSQL binaries in {}: {why}. Set [postgres] bin_dir", bin_dir.display())]
     NoPrograms { bin_dir: PathBuf, why: String },
-    #[error("TAN0403: PostgreSQL {0} is not supported: Tanist supports versions 11 to 18")]
+    #[error(
+        "TAN0403: PostgreSQL {0} is not supported: Tanist supports versions {OLDEST_MAJOR} to {NEWEST_MAJOR}"
+    )]
     UnsupportedVersion(u32),
     #[error("TAN0404: data directory {} was initialized by PostgreSQL {found}, but the binaries are \
          PostgreSQL {programs}. Nothing was changed; set [postgres] bin_dir to the binaries of \

@@ -140,6 +140,13 @@ impl NodeDir {
         self.pgdata().join("pg_replslot").join(name)
     }
 
+    /// Exists while this server synchronizes logical slots whatever its `wal_level`. It must outlast a restart,
+    /// because a gap in the standby's feedback can invalidate the copies.
+    #[must_use]
+    pub fn slot_sync_mark(&self) -> PathBuf {
+        self.dir().join("sync-slots")
+    }
+
     /// The directories of the slots marked with `SHARED_SLOT`; empty if they cannot be read.
     pub fn shared_slots(&self) -> impl Iterator<Item = PathBuf> {
         let all = std::fs::read_dir(self.slot("")).into_iter().flatten().flatten();

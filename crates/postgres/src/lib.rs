@@ -15,7 +15,7 @@
 //! | `replication` | Slots, synchronous standbys, connections to upstream servers, [`warming`] |
 //! | `settings`, `archive` | Reloads, validation and roles; WAL archiving across failovers |
 //! | `instance` | The handle on the server's files, processes and SQL; the end of its WAL |
-//! | [`config`], [`sql`], [`command`], [`layout`], [`version`], ... | Stateless building blocks |
+//! | [`config`], [`sql`], [`command`], [`layout`], ... | Stateless building blocks |
 //!
 //! [`witness`] stands apart: it streams WAL to a member that has no server.
 #![forbid(unsafe_code)]
@@ -38,7 +38,6 @@ pub mod secrets;
 mod server;
 mod settings;
 pub mod sql;
-pub mod version;
 pub mod witness;
 
 pub use archive::{ArchivePosition, Archiver, PausedArchiver};

@@ -12,7 +12,7 @@ use os::RunAs;
 use crate::blocking::off_loop;
 use crate::command;
 use crate::error::{Error, Result};
-use crate::version::{Version, VersionFeatures};
+use cluster::postgres_version::{NEWEST_MAJOR, Version, VersionFeatures};
 
 /// PostgreSQL's programs, of one version.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,9 @@ impl Programs {
         let printed = String::from_utf8_lossy(&answer.stdout).into_owned();
         let version = Version::parse(&printed)
             .ok_or_else(|| fail(format!("unrecognized version string '{}'", printed.trim())))?;
-        Ok(Self { bin_dir: bin_dir.to_path_buf(), version, differences: version.differences()? })
+        let differences =
+            VersionFeatures::of(version.major()).ok_or(Error::UnsupportedVersion(version.major()))?;
+        Ok(Self { bin_dir: bin_dir.to_path_buf(), version, differences })
     }
 
     /// Whether PostgreSQL was built with TLS support. The check needs no data directory, because a build
@@ -50,7 +52,7 @@ impl Programs {
     /// A placeholder for a witness, which runs no PostgreSQL programs.
     #[must_use]
     pub fn none() -> Self {
-        let features = &crate::version::TABLE[crate::version::TABLE.len() - 1];
+        let features = VersionFeatures::nearest(NEWEST_MAJOR);
         Self { bin_dir: PathBuf::new(), version: Version(features.major * 10_000), differences: features }
     }
 

@@ -76,7 +76,7 @@ impl LocalServer {
         let roles = Roles::new(pg.clone());
         let archiver = Arc::new(Archiver::load(pg.clone()));
         let slot_copies = Arc::new(SlotCopies::new(pg.clone(), settings.clone()));
-        let failover_slots = Arc::new(FailoverSlots::new(pg.clone()));
+        let failover_slots = Arc::new(FailoverSlots::new(pg.clone(), settings.clone()));
         let sync = Arc::new(SyncStandbys::new(pg.clone(), settings.clone()));
         let pacer = Arc::new(Pacer::default());
         let sources = Arc::new(SourceConnector::new(pg.clone()));

@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cluster::postgres_version::VersionFeatures;
 use os::sync::Mutex;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
@@ -29,14 +30,11 @@ pub const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 
 /// Options that override the server's defaults in every session. For example, standbys reject `serializable`,
 /// and the periodic queries would flood a statement log.
-const OPTIONS: &str = "-c search_path=pg_catalog -c client_min_messages=error -c statement_timeout=0 \
+const OPTIONS: &str = "-c search_path=pg_catalog -c client_min_messages=error \
     -c default_transaction_isolation=read\\ committed \
-    -c role=none -c idle_in_transaction_session_timeout=0 -c session_replication_role=replica \
+    -c role=none -c session_replication_role=replica \
     -c standard_conforming_strings=on -c jit=off \
     -c log_statement=none -c log_duration=off -c log_min_duration_statement=-1 -c log_disconnections=off";
-/// Further overrides, each with the first major version that has the setting.
-const OPTIONS_SINCE: [(u32, &str); 2] =
-    [(14, "-c idle_session_timeout=0"), (17, "-c transaction_timeout=0 -c event_triggers=off")];
 
 /// Connection options that exempt the agent's sessions from settings that could make them block or fail.
 const EXEMPTIONS: &str = "-c synchronous_commit=local -c lock_timeout=2s -c default_transaction_read_only=off \
@@ -180,9 +178,21 @@ fn login_config(dir: &NodeDir, port: u16, database: &str, options: String) -> to
 }
 
 fn client_options(dir: &NodeDir) -> String {
-    let major = major_of(&dir.pgdata()).unwrap_or(0);
-    let newer = OPTIONS_SINCE.iter().filter(|(since, _)| major >= *since).map(|(_, options)| *options);
-    [OPTIONS].into_iter().chain(newer).collect::<Vec<_>>().join(" ")
+    let features = VersionFeatures::nearest(major_of(&dir.pgdata()).unwrap_or(0));
+    let triggers = if features.settings_of_17 { " -c event_triggers=off" } else { "" };
+    format!("{OPTIONS} {}{triggers}", without_timeouts(features))
+}
+
+/// Startup options that turn off the timeouts that would end a session or a long statement.
+pub(crate) fn without_timeouts(features: &VersionFeatures) -> String {
+    let mut options = "-c statement_timeout=0 -c idle_in_transaction_session_timeout=0".to_string();
+    if features.idle_session_timeout {
+        options.push_str(" -c idle_session_timeout=0");
+    }
+    if features.settings_of_17 {
+        options.push_str(" -c transaction_timeout=0");
+    }
+    options
 }
 
 fn refused(what: &'static str, e: &tokio_postgres::Error) -> Error {

@@ -55,11 +55,15 @@ fn check_control(bin: &Path, pgdata: &Path) {
         ("Backup start location", ours.backup_start.to_string()),
         ("End-of-backup record required", if ours.backup_end_required { "yes" } else { "no" }.to_string()),
         ("wal_log_hints setting", if ours.wal_log_hints { "on" } else { "off" }.to_string()),
+        ("Latest checkpoint's NextXID", format!("0:{}", ours.next_xid)),
+        ("max_locks_per_xact setting", ours.limits.max_locks_per_transaction.to_string()),
         ("WAL block size", ours.page_bytes.to_string()),
         ("Bytes per WAL segment", ours.segment_bytes.to_string()),
         ("Data page checksum version", ours.checksum_version.to_string()),
     ] {
-        assert_eq!(theirs(key), value, "{key}");
+        // PostgreSQL 19 pads an LSN with zeros.
+        let printed = theirs(key).parse().map_or(theirs(key), |lsn: Lsn| lsn.to_string());
+        assert_eq!(printed, value, "{key}");
     }
 }
 

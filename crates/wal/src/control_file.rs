@@ -1,4 +1,4 @@
-//! Reads `global/pg_control` of PostgreSQL 11 to 18.
+//! Reads `global/pg_control`.
 //!
 //! `pg_controldata` is not used, because every election needs this data and that program's output is
 //! localized. The layout is that of the C struct on 64-bit little-endian machines; `maxAlign` and
@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use cluster::postgres_version::{ControlFileLayout, NEWEST_MAJOR, OLDEST_MAJOR, TABLE, VersionFeatures};
 use cluster::{Lsn, Timeline};
 
 use crate::limits::StandbyMinimums;
@@ -15,6 +16,8 @@ use crate::page::{WalFormat, u32_at, u64_at};
 
 /// Largest `pg_control` (`PG_CONTROL_FILE_SIZE`).
 const FILE_BYTES: u64 = 8192;
+/// The offset of the copy of the last checkpoint record.
+const CHECKPOINT: usize = 40;
 /// `maxAlign` of every 64-bit build.
 const MAX_ALIGN: u32 = 8;
 /// `FLOATFORMAT_VALUE`: 1234567.0 as this machine's double.
@@ -31,7 +34,9 @@ pub enum ControlError {
     #[error("pg_control is corrupt: {0}")]
     Damaged(&'static str),
     /// The version or the architecture is not supported.
-    #[error("pg_control version {0} does not match PostgreSQL 11 to 18 on this architecture")]
+    #[error(
+        "pg_control version {0} does not match PostgreSQL {OLDEST_MAJOR} to {NEWEST_MAJOR} on this architecture"
+    )]
     Version(u32),
 }
 
@@ -89,32 +94,6 @@ pub struct ControlFile {
     pub segment_bytes: u32,
 }
 
-/// The byte offsets of the fields whose position depends on the version.
-struct ControlFileLayout {
-    min_recovery: usize,
-    wal_log_hints: usize,
-    max_align: usize,
-    checksum_version: usize,
-    crc: usize,
-}
-
-const LAYOUT_11: ControlFileLayout = ControlFileLayout {
-    min_recovery: 0x80,
-    wal_log_hints: 0xA8,
-    max_align: 0xC0,
-    checksum_version: 0xF4,
-    crc: 0x118,
-};
-const LAYOUT_12: ControlFileLayout = ControlFileLayout {
-    min_recovery: 0x88,
-    wal_log_hints: 0xB0,
-    max_align: 0xCC,
-    checksum_version: 0xFC,
-    crc: 0x120,
-};
-/// PostgreSQL 18 adds `default_char_signedness`, which moves the checksum.
-const LAYOUT_18: ControlFileLayout = ControlFileLayout { crc: 0x124, ..LAYOUT_12 };
-
 impl ControlFile {
     /// Reads `global/pg_control` in `pgdata`, and retries if it looks corrupt.
     pub fn read(pgdata: &Path) -> Result<Self, ControlError> {
@@ -136,12 +115,8 @@ impl ControlFile {
 
     pub fn parse(bytes: &[u8]) -> Result<Self, ControlError> {
         let version = u32_at(bytes, 8);
-        let layout = match version {
-            1100 => LAYOUT_11,
-            1201 | 1300 | 1700 => LAYOUT_12,
-            1800 => LAYOUT_18,
-            other => return Err(ControlError::Version(other)),
-        };
+        let features = features_of(version, u32_at(bytes, 12)).ok_or(ControlError::Version(version))?;
+        let layout = &features.control_file;
         let covered = bytes.get(..layout.crc).ok_or(ControlError::Damaged("the file is too short"))?;
         if bytes.len() < layout.crc + 4 || crc32c::crc32c(covered) != u32_at(bytes, layout.crc) {
             return Err(ControlError::Damaged("incorrect checksum"));
@@ -150,7 +125,7 @@ impl ControlFile {
         if u32_at(bytes, layout.max_align) != MAX_ALIGN || float_format != FLOAT_FORMAT {
             return Err(ControlError::Version(version));
         }
-        let control = read_fields(bytes, version, &layout)?;
+        let control = read_fields(bytes, features)?;
         control.form().map(|_| control)
     }
 
@@ -162,22 +137,16 @@ impl ControlFile {
     /// PostgreSQL's major version.
     #[must_use]
     pub fn major(&self) -> u32 {
-        // Versions 13 to 16 share one control version, so use the catalog version. It begins with a date and
-        // is fixed within a major version.
-        match (self.version, self.catalog) {
-            (1100, _) => 11,
-            (1201, _) => 12,
-            (1700, _) => 17,
-            (1800, _) => 18,
-            (_, 0..202_100_000) => 13,
-            (_, 202_100_000..202_200_000) => 14,
-            (_, 202_200_000..202_300_000) => 15,
-            (_, 202_300_000..) => 16,
-        }
+        features_of(self.version, self.catalog).map_or(0, |features| features.major)
     }
 }
 
-fn read_fields(bytes: &[u8], version: u32, layout: &ControlFileLayout) -> Result<ControlFile, ControlError> {
+fn features_of(version: u32, catalog: u32) -> Option<&'static VersionFeatures> {
+    TABLE.iter().rfind(|row| row.control_file.version == version && row.control_file.catalog_min <= catalog)
+}
+
+fn read_fields(bytes: &[u8], features: &VersionFeatures) -> Result<ControlFile, ControlError> {
+    let layout = &features.control_file;
     let state = match u32_at(bytes, 16) {
         0 => DbState::Startup,
         1 => DbState::ShutDown,
@@ -189,34 +158,32 @@ fn read_fields(bytes: &[u8], version: u32, layout: &ControlFileLayout) -> Result
         _ => return Err(ControlError::Damaged("unknown database state")),
     };
     let flag = |at: usize| bytes.get(at).is_some_and(|b| *b != 0);
-    let sizes = layout.max_align + if version == 1100 { 24 } else { 20 };
     Ok(ControlFile {
         sysid: u64_at(bytes, 0),
-        version,
+        version: layout.version,
         catalog: u32_at(bytes, 12),
         state,
         checkpoint: Lsn(u64_at(bytes, 32)),
-        redo: Lsn(u64_at(bytes, 40)),
-        timeline: Timeline(u32_at(bytes, 48)),
-        previous_timeline: Timeline(u32_at(bytes, 52)),
-        next_xid: u32_at(bytes, 64),
+        redo: Lsn(u64_at(bytes, CHECKPOINT)),
+        timeline: Timeline(u32_at(bytes, CHECKPOINT + 8)),
+        previous_timeline: Timeline(u32_at(bytes, CHECKPOINT + 12)),
+        next_xid: u32_at(bytes, CHECKPOINT + features.wal.next_xid),
         min_recovery: Lsn(u64_at(bytes, layout.min_recovery)),
         min_recovery_timeline: Timeline(u32_at(bytes, layout.min_recovery + 8)),
         backup_start: Lsn(u64_at(bytes, layout.min_recovery + 16)),
         backup_end_required: flag(layout.min_recovery + 32),
         wal_log_hints: flag(layout.wal_log_hints),
-        limits: limits(bytes, version, layout.wal_log_hints + 4),
+        limits: limits(bytes, layout),
         checksum_version: u32_at(bytes, layout.checksum_version),
-        page_bytes: u32_at(bytes, sizes),
-        segment_bytes: u32_at(bytes, sizes + 4),
+        page_bytes: u32_at(bytes, layout.wal_page_size),
+        segment_bytes: u32_at(bytes, layout.wal_page_size + 4),
     })
 }
 
-/// Reads the hot standby parameters, such as `max_connections`, that follow `wal_log_hints`. PostgreSQL 11
-/// does not store `max_wal_senders`.
-fn limits(bytes: &[u8], version: u32, at: usize) -> StandbyMinimums {
-    let senders = usize::from(version != 1100);
-    let limit = |nth: usize| u32_at(bytes, at + 4 * nth);
+/// Reads the hot standby parameters, such as `max_connections`, that follow `wal_log_hints`.
+fn limits(bytes: &[u8], layout: &ControlFileLayout) -> StandbyMinimums {
+    let senders = usize::from(layout.has_max_wal_senders);
+    let limit = |nth: usize| u32_at(bytes, layout.wal_log_hints + 4 + 4 * nth);
     StandbyMinimums {
         max_connections: limit(0),
         max_worker_processes: limit(1),

@@ -30,7 +30,7 @@ pub fn may_survive_rewind(pgdata: &Path, own: &WalPosition, source: &Lineage, fo
     let first_safe_xid = if control.checkpoint < fork {
         control.next_xid
     } else {
-        search_backward(&mut pages, fork, Record::next_xid_of_checkpoint)?
+        search_backward(&mut pages, fork, |record| record.next_xid_of_checkpoint(&form))?
     };
 
     // A promotion aborts transactions without a record. The source may commit them, unless it was promoted here too.

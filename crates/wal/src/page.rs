@@ -1,20 +1,16 @@
-//! Validates the WAL page headers of PostgreSQL 11 to 18.
+//! Validates WAL page headers.
 //!
 //! WAL has no end marker: the last record is followed by the old content of a recycled file. So a page is
 //! valid only if it has the expected address, system identifier and timeline. The timeline check detects the
 //! remains of an abandoned timeline.
 
+use cluster::postgres_version::{TABLE, VersionFeatures, WalLayout};
 use cluster::{Lineage, Lsn, Timeline};
 
 /// First page of a file has the long header; `XLP_LONG_HEADER`.
 const LONG: u16 = 0x0002;
 /// The page begins inside a record; `XLP_FIRST_IS_CONTRECORD`.
 const CONTINUED: u16 = 0x0001;
-/// The page replaces the rest of a record that was never finished;
-/// `XLP_FIRST_IS_OVERWRITE_CONTRECORD`.
-const OVERWRITES: u16 = 0x0008;
-/// All valid flags. 0x0004 (`XLP_BKP_REMOVABLE`) is accepted and ignored.
-const ALL_FLAGS: u16 = 0x000F;
 
 /// Bytes of the header on all pages but a file's first, padded to 8.
 pub const SHORT_HEADER: usize = 24;
@@ -29,23 +25,10 @@ pub const SEGMENT_BYTES_MIN: u32 = 1 << 20;
 /// Largest segment `initdb` makes.
 pub const SEGMENT_BYTES_MAX: u32 = 1 << 30;
 
-/// `XLOG_PAGE_MAGIC` of each major version, as read from real servers.
-const MAGIC: [(u32, u16); 8] = [
-    (11, 0xD098),
-    (12, 0xD101),
-    (13, 0xD106),
-    (14, 0xD10D),
-    (15, 0xD110),
-    (16, 0xD113),
-    (17, 0xD116),
-    (18, 0xD118),
-];
-
 /// What all pages of one server's WAL have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalFormat {
-    /// `XLOG_PAGE_MAGIC`.
-    pub magic: u16,
+    pub layout: &'static WalLayout,
     /// System identifier.
     pub sysid: u64,
     /// Bytes of a page (`XLOG_BLCKSZ`), a power of two.
@@ -58,19 +41,19 @@ impl WalFormat {
     /// Returns `None` for an invalid size or an unknown major version.
     #[must_use]
     pub fn new(major: u32, sysid: u64, page_bytes: u32, segment_bytes: u32) -> Option<Self> {
-        let magic = MAGIC.iter().find(|(m, _)| *m == major)?.1;
+        let layout = &VersionFeatures::of(major)?.wal;
         let page_fits =
             page_bytes.is_power_of_two() && (PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes);
         let segment_fits = segment_bytes.is_power_of_two()
             && (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&segment_bytes);
-        (page_fits && segment_fits).then_some(Self { magic, sysid, page_bytes, segment_bytes })
+        (page_fits && segment_fits).then_some(Self { layout, sysid, page_bytes, segment_bytes })
     }
 
     /// The format that the first page of a segment declares.
     #[must_use]
     pub fn of_header(header: &[u8; LONG_HEADER]) -> Option<Self> {
-        let (major, _) = MAGIC.iter().find(|(_, magic)| header.starts_with(&magic.to_ne_bytes()))?;
-        Self::new(*major, u64_at(header, 24), u32_at(header, 36), u32_at(header, 32))
+        let features = TABLE.iter().find(|row| header.starts_with(&row.wal.magic.to_ne_bytes()))?;
+        Self::new(features.major, u64_at(header, 24), u32_at(header, 36), u32_at(header, 32))
     }
 
     /// Where the page that holds `at` begins.
@@ -138,11 +121,11 @@ pub fn validate_header(
         return Err(BadPage::Short);
     }
     let (magic, flags) = (u16_at(head, 0), u16_at(head, 2));
-    if magic != form.magic {
+    if magic != form.layout.magic {
         return Err(BadPage::Magic(magic));
     }
     let first_of_file = at.is_multiple_of(u64::from(form.segment_bytes));
-    if flags & !ALL_FLAGS != 0 || (flags & LONG != 0) != first_of_file {
+    if flags & !form.layout.all_flags != 0 || (flags & LONG != 0) != first_of_file {
         return Err(BadPage::Flags(flags));
     }
     let address = u64_at(head, 8);
@@ -159,7 +142,7 @@ pub fn validate_header(
     Ok(PageHeader {
         bytes: if first_of_file { LONG_HEADER } else { SHORT_HEADER },
         continued: flags & CONTINUED != 0,
-        overwrites: flags & OVERWRITES != 0,
+        overwrites: flags & form.layout.overwrite_flag != 0,
         remaining: u32_at(head, 16),
     })
 }

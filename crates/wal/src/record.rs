@@ -87,8 +87,12 @@ impl Record {
     }
 
     /// `CheckPoint.nextXid` without its epoch, if this is a checkpoint.
-    pub(crate) fn next_xid_of_checkpoint(&self) -> Option<u32> {
-        if self.is(CHECKPOINT_SHUTDOWN) || self.is(CHECKPOINT_ONLINE) { self.main_data_at(24) } else { None }
+    pub(crate) fn next_xid_of_checkpoint(&self, form: &WalFormat) -> Option<u32> {
+        if self.is(CHECKPOINT_SHUTDOWN) || self.is(CHECKPOINT_ONLINE) {
+            self.main_data_at(form.layout.next_xid)
+        } else {
+            None
+        }
     }
 
     /// `xl_running_xacts.oldestRunningXid`, if this is a list of running transactions.

@@ -216,6 +216,21 @@ fn incomplete_record_is_skipped_if_recovery_overwrote_its_continuation() {
     assert_eq!(ends(&walk(&log.bytes, &timeline_1(), SEGMENT).0), [before], "only its own kind may replace");
 }
 
+#[test]
+fn overwrite_flag_depends_on_the_major_version() {
+    for (major, flags, expected) in
+        [(18, 4, Ok(false)), (18, 8, Ok(true)), (19, 4, Ok(true)), (19, 8, Err(BadPage::Flags(10)))]
+    {
+        let form = WalFormat::new(major, SYSID, PAGE as u32, SEGMENT as u32).unwrap();
+        let mut log = TestWalWriter::new(1);
+        log.begin_page(flags, 0);
+        log.bytes.resize(PAGE as usize, 0);
+        log.bytes[..2].copy_from_slice(&form.layout.magic.to_le_bytes());
+        let header = crate::page::validate_header(&log.bytes, SEGMENT, &form, &timeline_1());
+        assert_eq!(header.map(|header| header.overwrites), expected, "{major}");
+    }
+}
+
 /// Builds the WAL of a promotion in which timeline 2 begins in the middle of a page.
 fn promoted() -> (Vec<u8>, Lineage, u64, (u64, u64)) {
     let mut log = TestWalWriter::new(1);

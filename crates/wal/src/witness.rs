@@ -30,7 +30,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 pub struct WalOrigin {
     /// System identifier of the database.
     pub sysid: u64,
-    /// PostgreSQL's major version, 11 to 18.
+    /// PostgreSQL's major version.
     pub major: u32,
     /// Bytes of a page.
     pub page_bytes: u32,

@@ -29,7 +29,7 @@ pub fn walk(input: &[u8]) {
     let mut log = WalInput(input.to_vec());
     log.0.resize(input.len().next_multiple_of(PAGE_BYTES), 0);
     for (page, address) in log.0.chunks_mut(PAGE_BYTES).zip((START..).step_by(PAGE_BYTES)) {
-        page[..2].copy_from_slice(&form.magic.to_ne_bytes());
+        page[..2].copy_from_slice(&form.layout.magic.to_ne_bytes());
         page[4..8].copy_from_slice(&1_u32.to_ne_bytes());
         page[8..16].copy_from_slice(&address.to_ne_bytes());
     }

@@ -3,11 +3,11 @@
 use cluster::election_state::RebuildMethod;
 use cluster::epoch::{CutoverPlan, CutoverTask, Epoch, Purpose, ShutdownPoint};
 use cluster::operation::CutoverStep;
+use cluster::postgres_version::Version;
 use cluster::{Action, ClusterState, MemberId};
 use failover::ActionOutcome;
 use postgres::Result;
 use postgres::upgrade_check::script;
-use postgres::version::Version;
 use wal::control_file::ControlFile;
 
 use super::context::{ActionContext, cancelled_error};

@@ -1,7 +1,7 @@
 //! Fetches the primary's logical slots. A standby of PostgreSQL 11 to 16 keeps copies of them, and a newer
 //! one reports which slots it lacks.
 //!
-//! Nothing is fetched unless `wal_level` is `logical`.
+//! Nothing is fetched unless logical decoding is enabled.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,8 +47,12 @@ async fn follow(local: &LocalServer, peers: &Peers, snapshot: &Snapshot, me: &No
     let state = &snapshot.state;
     let streams = snapshot.reports.get(me).and_then(|(report, _)| report.server.as_ref()?.streaming);
     let follows = state.leadership.phase == Phase::Open && streams == Some(state.leadership.term);
-    let has_slots =
-        || local.pg.is_logical().unwrap_or(true) || local.site().dir.shared_slots().next().is_some();
+    let features = local.site().programs.differences;
+    let has_slots = || {
+        features.decodes_on_demand
+            || local.pg.is_logical().unwrap_or(true)
+            || local.site().dir.shared_slots().next().is_some()
+    };
     let Some(leader) =
         state.leadership.leader.as_ref().and_then(|l| state.member(l)).filter(|_| follows && has_slots())
     else {
@@ -58,7 +62,13 @@ async fn follow(local: &LocalServer, peers: &Peers, snapshot: &Snapshot, me: &No
         }
         return Ok(());
     };
-    if local.site().programs.differences.failover_slots {
+    if features.decodes_on_demand
+        && !local.failover_slots.is_decoding_enabled().await.map_err(|e| e.to_string())?
+    {
+        local.failover_slots.forget_unsynced_slots();
+        return local.failover_slots.sync_on_demand(false).await.map_err(|e| e.to_string());
+    }
+    if features.failover_slots {
         let originals: Vec<String> =
             call_agent(peers, &leader.addresses.peers, &PeerCall::FailoverSlots).await?;
         return local.failover_slots.keep_failover_slots(&originals).await.map_err(|e| e.to_string());

@@ -10,6 +10,8 @@ use super::durable_state;
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
+    Config(#[from] host_config::ConfigError),
+    #[error(transparent)]
     Peers(#[from] peers::PeersError),
     #[error(transparent)]
     Postgres(#[from] postgres::Error),

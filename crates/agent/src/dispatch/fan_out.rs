@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster::backup::BackupSettings;
 use cluster::command::Kind;
+use cluster::postgres_version::Version;
 use cluster::{ClusterState, CodedError, NodeId, Settings};
 use failover::forecast::ALIVE_MS;
 use postgres::Validation;
@@ -89,9 +90,6 @@ impl SettingsValidation {
     }
 }
 
-/// The first `server_version_num` at which PostgreSQL synchronizes logical slots itself.
-const FAILOVER_SLOTS_SINCE: u32 = 170_000;
-
 /// The snapshot for checking a switchover, updated with the logical slots that each standby lacks. A report
 /// may omit a slot that was just created, or created while the agent was down.
 pub(crate) async fn snapshot_with_missing_slots(
@@ -122,7 +120,7 @@ pub(crate) async fn snapshot_with_missing_slots(
         if let Some(server) = &mut report.server {
             let copies = has.get(node).map_or(&[][..], Vec::as_slice);
             let lacking = originals.iter().filter(|name| !copies.contains(name)).cloned();
-            server.set_lacking_slots(lacking, server.version >= FAILOVER_SLOTS_SINCE);
+            server.set_lacking_slots(lacking, Version(server.version).features().failover_slots);
         }
     }
     snapshot

@@ -12,7 +12,7 @@ use postgres::{Programs, Secrets};
 use super::host::{HostError, declared};
 use crate::base::error::StartError;
 use crate::base::paths::server_dir;
-use crate::base::{build, level};
+use crate::base::{build, environment, level};
 use crate::security::secrets::read_token;
 use crate::security::server_tls::own_identity;
 
@@ -31,6 +31,7 @@ pub enum PreflightError {
 
 /// Checks the agent's files, compatibility level and listen addresses.
 pub fn check(config: &HostConfig) -> Result<(), PreflightError> {
+    environment::load(config).map_err(StartError::from)?;
     declared::check(config)?;
     if !declared::must_enroll(config) {
         files(config)?;

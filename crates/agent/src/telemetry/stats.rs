@@ -299,7 +299,7 @@ fn started_ms() -> u64 {
 mod tests {
     use super::*;
     use api::node_stats::{ReplicationStats, SlotStats};
-    use postgres::version::TABLE;
+    use cluster::postgres_version::TABLE;
 
     /// The fields that the agent fills in separately.
     const ADDED_BY_AGENT: [&str; 1] = ["database_bytes"];

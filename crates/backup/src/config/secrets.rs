@@ -77,8 +77,14 @@ pub(super) fn parse_credentials(
         }
         Service::Google => {
             let key: serde_json::Value = serde_json::from_str(text).unwrap_or_default();
+            if key["type"] == "external_account" {
+                return Ok(vec![("repo1-gcs-key-type", "web-id".into()), ("repo1-gcs-key", path)]);
+            }
             if !["client_email", "private_key", "token_uri"].iter().all(|field| key[field].is_string()) {
-                return Err("it must be the JSON key of a service account".into());
+                return Err(
+                    "it must be the JSON key of a service account, or the credentials of an external account"
+                        .into(),
+                );
             }
             Ok(vec![("repo1-gcs-key", path)])
         }
@@ -108,6 +114,13 @@ fn bare_value(value: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn external_account_selects_workload_identity_federation() {
+        let options =
+            parse_credentials(&Service::Google, r#"{"type": "external_account"}"#, "/key".into()).unwrap();
+        assert_eq!(options, [("repo1-gcs-key-type", "web-id".into()), ("repo1-gcs-key", "/key".into())]);
+    }
 
     const S3: Service = Service::S3 { region: String::new() };
 

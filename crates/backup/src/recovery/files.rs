@@ -314,7 +314,7 @@ impl Files {
             (purpose == Purpose::Test, "fsync = off\nshared_buffers = 32MB\n"),
             // Promotion would otherwise delete the commit timestamps.
             (has_entries(&self.pgdata.join("pg_commit_ts")), "track_commit_timestamp = on\n"),
-            (programs.version.major() >= 18, "max_active_replication_origins = 1024\n"),
+            (programs.differences.origin_limit, "max_active_replication_origins = 1024\n"),
         ];
         let chosen = optional.into_iter().filter_map(|(applies, lines)| applies.then_some(lines));
         [SETTINGS].into_iter().chain(chosen).collect()

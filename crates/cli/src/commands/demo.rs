@@ -38,7 +38,7 @@ pub struct Args {
     /// First port to use; 0 selects free ports.
     #[arg(long, default_value_t = 0)]
     base_port: u16,
-    /// Directory of the PostgreSQL binaries [default: newest installed].
+    /// Directory of the PostgreSQL binaries [default: newest supported].
     #[arg(long, value_name = "DIR")]
     pg_bin: Option<PathBuf>,
     /// Leave the cluster running.

@@ -30,7 +30,7 @@ pub enum Args {
         /// First port to use; 0 selects free ports [default: fixed ports, with the API on 8008].
         #[arg(long)]
         base_port: Option<u16>,
-        /// Directory of the PostgreSQL binaries [default: newest installed].
+        /// Directory of the PostgreSQL binaries [default: newest supported].
         #[arg(long, value_name = "DIR")]
         pg_bin: Option<PathBuf>,
         /// Durability mode [default: quorum, or quorum-relaxed for two data members without a WAL witness].

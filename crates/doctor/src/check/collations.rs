@@ -2,6 +2,7 @@
 //! unique indexes can accept duplicates.
 
 use api::diagnostics::{Collation, DatabaseDiagnostics};
+use cluster::postgres_version::Version;
 
 use crate::facts::MemberFacts;
 use crate::finding::identifier;
@@ -44,9 +45,10 @@ fn primary_mismatch(leader: &MemberFacts<'_>, d: &DatabaseDiagnostics) -> Findin
         "" => format!("ALTER DATABASE {name} REFRESH COLLATION VERSION"),
         collation => format!("ALTER COLLATION {collation} REFRESH VERSION"),
     });
-    let reindex = match leader.server.version {
-        160_000.. => format!("REINDEX DATABASE {name}"),
-        _ => REINDEX_USER_TABLES.to_string(),
+    let reindex = if Version(leader.server.version).features().reindex_skips_catalogs {
+        format!("REINDEX DATABASE {name}")
+    } else {
+        REINDEX_USER_TABLES.to_string()
     };
     let statements: Vec<String> = [reindex].into_iter().chain(refresh).collect();
     let all: Vec<String> =

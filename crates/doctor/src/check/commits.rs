@@ -1,7 +1,7 @@
 //! Checks for settings that acknowledge a commit before a standby has it, despite the cluster's durability
 //! mode.
 
-use api::diagnostics::CommitOverride;
+use api::diagnostics::{CommitOverride, Subscription};
 
 use crate::facts::MemberFacts;
 use crate::finding::identifier;
@@ -9,7 +9,7 @@ use crate::{ClusterFacts, Finding};
 
 const NAME: &str = "synchronous_commit";
 
-/// Roles, databases and members that have set `synchronous_commit` below `on`.
+/// Roles, databases, subscriptions and members that have set `synchronous_commit` below `on`.
 pub fn weakened(facts: &ClusterFacts) -> Vec<Finding> {
     if facts.status.durability == "async" {
         return Vec::new();
@@ -23,7 +23,12 @@ pub fn weakened(facts: &ClusterFacts) -> Vec<Finding> {
             .map(move |o| by_name(&leader, o))
     });
     let servers = facts.members().filter(|m| m.next(NAME).is_some_and(|v| weakens_commits(&v)));
-    named.chain(servers.map(|m| by_server(&m))).collect()
+    let mut found: Vec<Finding> = named.chain(servers.map(|m| by_server(&m))).collect();
+    if let Some(leader) = facts.leader() {
+        let weak = leader.server.subscriptions.iter().filter(|s| weakens_commits(&s.synchronous_commit));
+        found.extend(weak.map(|subscription| by_subscription(&leader, subscription)));
+    }
+    found
 }
 
 /// Whether this value of `synchronous_commit` lets a commit return before a standby has flushed it.
@@ -50,6 +55,18 @@ fn by_name(leader: &MemberFacts<'_>, found: &CommitOverride) -> Finding {
         "reset synchronous_commit; the change applies to new sessions",
     )
     .run(leader.name, leader.sql("postgres", &[format!("ALTER {statement} RESET {NAME}")]))
+}
+
+fn by_subscription(leader: &MemberFacts<'_>, subscription: &Subscription) -> Finding {
+    let Subscription { name, database, synchronous_commit } = subscription;
+    let statement = format!("ALTER SUBSCRIPTION {} SET ({NAME} = on)", identifier(name));
+    Finding::warning(
+        "TAN0792",
+        format!("subscription {name} in database {database} has {NAME} = {synchronous_commit}"),
+        "A failover can lose changes that the subscription has confirmed, and the publisher does not send them again.",
+        "set synchronous_commit = on for the subscription",
+    )
+    .run(leader.name, leader.sql(database, &[statement]))
 }
 
 fn by_server(m: &MemberFacts<'_>) -> Finding {
@@ -93,6 +110,21 @@ mod tests {
     fn weak_synchronous_commit_on_a_standby_is_reported() {
         let found = fires(weakened, "TAN0760", |f| f.set("n3", NAME, "local"), |f| f.set("n3", NAME, "on"));
         assert_eq!(found[0].on.as_deref(), Some("n3"));
+    }
+
+    #[test]
+    fn subscription_that_does_not_wait_for_a_standby_is_reported() {
+        let with = |value: &'static str| {
+            move |f: &mut ClusterFacts| {
+                f.server("n1").subscriptions = vec![Subscription {
+                    name: "feed".into(),
+                    database: "shop".into(),
+                    synchronous_commit: value.into(),
+                }];
+            }
+        };
+        let found = fires(weakened, "TAN0792", with("off"), with("on"));
+        assert!(found[0].command.as_ref().unwrap().contains(r#"ALTER SUBSCRIPTION "feed""#), "{found:?}");
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Checks settings whose effect goes unnoticed until a member is promoted or crashes.
 
+use cluster::postgres_version::Version;
+
 use crate::facts::MemberFacts;
 use crate::{ClusterFacts, Finding};
 
@@ -46,6 +48,9 @@ pub fn wal_level(facts: &ClusterFacts) -> Vec<Finding> {
     const NAME: &str = "wal_level";
     let logical = |m: &MemberFacts<'_>| m.next(NAME).is_some_and(|v| v == "logical");
     let Some(leader) = facts.leader().filter(logical) else { return Vec::new() };
+    if Version(leader.server.version).features().decodes_on_demand {
+        return Vec::new();
+    }
     let finding = |m: MemberFacts<'_>| {
         Finding::warning(
             "TAN0783",

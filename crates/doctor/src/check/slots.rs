@@ -2,6 +2,7 @@
 
 use api::diagnostics::SlotDiagnostics;
 use api::units::bytes;
+use cluster::postgres_version::Version;
 
 use crate::facts::MemberFacts;
 use crate::finding::literal;
@@ -87,9 +88,6 @@ pub fn unused(facts: &ClusterFacts) -> Vec<Finding> {
     each.filter(idle).map(finding).collect()
 }
 
-/// The first `server_version_num` at which PostgreSQL synchronizes logical slots itself.
-const FAILOVER_SLOTS_SINCE: u32 = 170_000;
-
 /// Logical slots that some standby has no copy of.
 pub fn logical(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(leader) = facts.leader() else { return Vec::new() };
@@ -98,7 +96,7 @@ pub fn logical(facts: &ClusterFacts) -> Vec<Finding> {
         facts.standbys().filter(|m| !has_copy(m) && !facts.is_delayed(m.name)).map(|m| m.name).collect()
     };
     let copied = |s: &SlotDiagnostics| facts.standbys().next().is_some() && lacking(s).is_empty();
-    let by_restart = leader.server.version < FAILOVER_SLOTS_SINCE;
+    let by_restart = !Version(leader.server.version).features().failover_slots;
     let fix = if by_restart {
         "restart the standbys so that they copy the slot, or drop the slot if it is not needed"
     } else {

@@ -9,10 +9,10 @@
 //! rest is canceled, so that bad settings or binaries take down only one member.
 
 use alloc::string::String;
-use core::ops::Range;
 use core::time::Duration;
 
 use cluster::command::{Change, Member, MemberState};
+use cluster::postgres_version::{Version, VersionFeatures};
 use cluster::report::{LeaderReport, ServerReport, ServerState};
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Durability, MemberId, NodeId, Time};
@@ -28,10 +28,6 @@ pub const TURN_LIMIT: Duration = Duration::from_secs(90);
 
 /// How long a server may keep failing to start, which allows for transient faults such as a port in use.
 const FAILED_LIMIT: Duration = Duration::from_secs(10);
-
-/// The `server_version_num` range of PostgreSQL 11 and 12, whose standbys must restart to follow the primary
-/// of a new term.
-const RESTARTS_TO_FOLLOW: Range<u32> = 110_000..130_000;
 
 /// On a standby: restarts the server when its turn comes, and reports when it has caught up.
 #[must_use]
@@ -89,7 +85,8 @@ fn server_of<'a>(view: &View<'a>, node: &NodeId) -> Option<&'a ServerReport> {
 /// primary's change before starting with the lower value.
 fn began_too_early(view: &View<'_>, server: &ServerReport) -> bool {
     view.state.restart_leader_first
-        && RESTARTS_TO_FOLLOW.contains(&server.version)
+        && VersionFeatures::of(Version(server.version).major())
+            .is_some_and(|features| !features.upstream_reloads)
         && view.me.took_turn < view.term()
 }
 

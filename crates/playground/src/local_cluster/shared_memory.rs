@@ -22,7 +22,7 @@ pub(super) fn release(pg_bin: &Path, pgdata: &Path) {
         return;
     }
     guard::tree::remove_stale_pid_file(pgdata);
-    let check_mode: &[&str] = if programs.version.major() < 15 { &["--boot", "-x0"] } else { &["--check"] };
+    let check_mode: &[&str] = if programs.differences.check_mode { &["--check"] } else { &["--boot", "-x0"] };
     let mut command = Command::new(programs.path("postgres"));
     // The server's own configuration may be invalid, or may allocate a lot of memory.
     command.args(check_mode).args(["-F", "-c", "config_file=/dev/null", "-c", "shared_buffers=1MB"]);

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use cluster::postgres_version::VersionFeatures;
 use guard::{sys, tree};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -33,18 +34,15 @@ const PRIVATE: [&str; 8] = [
     "lc_messages=C",
 ];
 
-/// Keeps the server from acting on its own. Each setting has the first major version that knows it.
-const PASSIVE: [(u32, &str); 10] = [
-    (11, "archive_command="),
-    (11, "max_worker_processes=0"),
-    (11, "autovacuum=off"),
-    (11, "huge_pages=off"),
-    (11, "log_statement=none"),
-    (11, "log_min_error_statement=panic"),
-    (11, "jit=off"),
-    (15, "archive_library="),
-    (17, "synchronized_standby_slots="),
-    (17, "event_triggers=off"),
+/// Keeps the server from acting on its own.
+const PASSIVE: [&str; 7] = [
+    "archive_command=",
+    "max_worker_processes=0",
+    "autovacuum=off",
+    "huge_pages=off",
+    "log_statement=none",
+    "log_min_error_statement=panic",
+    "jit=off",
 ];
 
 /// How far a temporary server departs from its configuration.
@@ -63,7 +61,17 @@ impl Isolation {
     pub fn options(self) -> Vec<String> {
         let mut settings = PRIVATE.to_vec();
         if let Self::Passive { major } = self {
-            settings.extend(PASSIVE.iter().filter(|(since, _)| major >= *since).map(|(_, setting)| setting));
+            let features = VersionFeatures::nearest(major);
+            settings.extend(PASSIVE);
+            if features.archive_library {
+                settings.push("archive_library=");
+            }
+            if features.failover_slots {
+                settings.push("synchronized_standby_slots=");
+            }
+            if features.settings_of_17 {
+                settings.push("event_triggers=off");
+            }
         }
         settings.iter().map(|setting| format!("--{setting}")).collect()
     }

@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -27,6 +28,8 @@ pub struct Watchdog {
     waiting: AtomicBool,
     /// The name of the `/proc/PID/io` counter used to measure bytes read.
     reads: &'static str,
+    /// The data directories of servers that work for the program without being its descendants.
+    servers: Vec<PathBuf>,
 }
 
 /// Counters of a process tree.
@@ -42,13 +45,25 @@ impl Watchdog {
     /// `limit`.
     #[must_use]
     pub fn new(limit: Duration) -> Self {
-        Self { limit, output_bytes: AtomicU64::new(0), waiting: AtomicBool::new(false), reads: "read_bytes:" }
+        Self {
+            limit,
+            output_bytes: AtomicU64::new(0),
+            waiting: AtomicBool::new(false),
+            reads: "read_bytes:",
+            servers: Vec::new(),
+        }
     }
 
     /// Like `new`, for a program that writes nothing: reading from the network counts as progress.
     #[must_use]
     pub fn counting_reads(limit: Duration) -> Self {
         Self { reads: "rchar:", ..Self::new(limit) }
+    }
+
+    /// Like `new`, for a program that runs queries on servers of its own, which `pg_ctl` has detached.
+    #[must_use]
+    pub fn with_servers(limit: Duration, servers: Vec<PathBuf>) -> Self {
+        Self { servers, ..Self::new(limit) }
     }
 
     /// Records the size of the program's output, which a daemon may write on its behalf.
@@ -70,12 +85,24 @@ impl Watchdog {
             let Ok(Some(mut now)) = off_loop(move || Ok(activity(pid, reads))).await else { continue };
             now.bytes += self.output_bytes.load(Ordering::Relaxed);
             let syncs = now.disk_waits != 0 && now.disk_waits != last.disk_waits;
-            if syncs || now.bytes.abs_diff(last.bytes) >= BYTES_MIN || self.waiting.load(Ordering::Relaxed) {
+            if syncs
+                || self.has_busy_server().await
+                || now.bytes.abs_diff(last.bytes) >= BYTES_MIN
+                || self.waiting.load(Ordering::Relaxed)
+            {
                 (last, idle_samples) = (now, 0);
             } else {
                 idle_samples += 1;
             }
         }
+    }
+
+    async fn has_busy_server(&self) -> bool {
+        let servers = self.servers.clone();
+        let is_busy = |pid| matches!(tree::state_of(pid), Some('R' | 'D'));
+        off_loop(move || Ok(servers.iter().flat_map(|pgdata| tree::pids(pgdata)).any(is_busy)))
+            .await
+            .unwrap_or(true)
     }
 }
 

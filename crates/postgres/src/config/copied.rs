@@ -93,7 +93,7 @@ mod tests {
     use crate::config::host::HostCapabilities;
     use crate::config::tests::config;
     use crate::layout::NodeDir;
-    use crate::version::TABLE;
+    use cluster::postgres_version::TABLE;
 
     #[test]
     fn copied_data_directory_yields_cluster_settings_but_not_managed_ones() {

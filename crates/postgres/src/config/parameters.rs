@@ -9,7 +9,7 @@ use crate::config::host::HostCapabilities;
 use crate::config::{Archiving, ServerConfig, StandbyMinimums};
 use crate::error::{Error, Result};
 use crate::layout::{NodeDir, TRIGGER_FILE};
-use crate::version::VersionFeatures;
+use cluster::postgres_version::VersionFeatures;
 
 /// The setting in which the servers of a standby cluster show a `cluster::standby_cluster::StandbyNotice`, as JSON.
 pub(crate) const NOTICE: &str = "tanist.follows";
@@ -82,7 +82,7 @@ pub fn defaults(
     } else if discards_wal(config) {
         lines.push(("archive_mode", "off"));
     }
-    let floor = limits(&config.floor)
+    let floor = limits(&config.floor, features)
         .map(|(name, default, floor)| (name.to_string(), floor.max(default).to_string()));
     lines.into_iter().map(|(n, v)| (n.to_string(), v.to_string())).chain(floor).collect()
 }
@@ -102,7 +102,7 @@ pub fn owned(config: &ServerConfig, dir: &NodeDir, features: &VersionFeatures) -
         "max_replication_slots",
         at_least(config, "max_replication_slots", slots_min(config.members.max(config.members_peak))),
     );
-    for (name, floor) in raised(config) {
+    for (name, floor) in raised(config, features) {
         set(name, floor.to_string());
     }
     if features.standby_signal {
@@ -115,7 +115,11 @@ pub fn owned(config: &ServerConfig, dir: &NodeDir, features: &VersionFeatures) -
     if features.allow_alter_system {
         set("allow_alter_system", "off".to_string());
     }
-    if config.has_copied_slots(features) || dir.shared_slots().next().is_some() {
+    let syncs_on_demand = features.decodes_on_demand && dir.slot_sync_mark().exists();
+    if syncs_on_demand {
+        set("sync_replication_slots", "on".to_string());
+    }
+    if syncs_on_demand || config.has_copied_slots(features) || dir.shared_slots().next().is_some() {
         // Otherwise the primary would vacuum catalog rows that the standbys' logical slots still need.
         set("hot_standby_feedback", "on".to_string());
     }
@@ -180,8 +184,8 @@ fn at_least(config: &ServerConfig, name: &str, needed: usize) -> String {
 
 /// The parameters, such as `max_connections`, that are configured too low for this standby, each with its
 /// minimum. The minimum applies until the standby has replayed the primary's change.
-fn raised(config: &ServerConfig) -> Vec<(&'static str, u32)> {
-    let floors = limits(&config.floor).map(|(name, _, floor)| (name, floor));
+fn raised(config: &ServerConfig, features: &VersionFeatures) -> Vec<(&'static str, u32)> {
+    let floors = limits(&config.floor, features).map(|(name, _, floor)| (name, floor));
     let configured = |name: &str| config.parameters.get(name).and_then(|v| v.trim().parse::<u32>().ok());
     floors
         .into_iter()
@@ -191,12 +195,12 @@ fn raised(config: &ServerConfig) -> Vec<(&'static str, u32)> {
 
 /// The settings that must be at least as high on a standby as on its primary, as (name, Tanist's default,
 /// value in `floor`).
-fn limits(floor: &StandbyMinimums) -> [(&'static str, u32, u32); 4] {
+fn limits(floor: &StandbyMinimums, features: &VersionFeatures) -> [(&'static str, u32, u32); 4] {
     [
         ("max_connections", 200, floor.max_connections),
         ("max_worker_processes", 8, floor.max_worker_processes),
         ("max_prepared_transactions", 0, floor.max_prepared_transactions),
-        ("max_locks_per_transaction", 64, floor.max_locks_per_transaction),
+        ("max_locks_per_transaction", features.locks_per_transaction, floor.max_locks_per_transaction),
     ]
 }
 

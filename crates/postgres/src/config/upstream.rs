@@ -15,7 +15,7 @@ use crate::error::Result;
 use crate::layout::{NodeDir, TRIGGER_FILE, UPSTREAM_CONF, term_of_passfile};
 use crate::quote::{conninfo, setting_line};
 use crate::roles::REPLICATION;
-use crate::version::VersionFeatures;
+use cluster::postgres_version::VersionFeatures;
 
 /// The shortest timeout that libpq supports.
 const CONNECT_TIMEOUT_S: u32 = 2;
@@ -194,7 +194,10 @@ fn render(dir: &NodeDir, upstream: Option<&Upstream>, features: &VersionFeatures
     // A promotion runs `restore_command` for the next segment and each history file, so a real one would
     // delay it.
     text.push_str(&setting_line("restore_command", ""));
-    if features.failover_slots {
+    // `tanist.conf` then decides, so that a new slot never causes a write to this file, which fences the standby.
+    let is_on_demand =
+        features.decodes_on_demand && upstream.is_some_and(|u| !u.syncs_slots && u.link_role.is_none());
+    if features.failover_slots && !is_on_demand {
         // Set together with the upstream, because without an upstream the server would log an error every
         // minute.
         let syncs = upstream.is_some_and(|u| u.syncs_slots);
@@ -219,7 +222,7 @@ fn render_recovery_conf(dir: &NodeDir, upstream: Option<&Upstream>, features: &V
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::version::TABLE;
+    use cluster::postgres_version::TABLE;
 
     fn upstream(term: u64, transport: Transport) -> Upstream {
         let (term, host, me) = (Term(term), "10.0.0.1".to_string(), "n-2_1".parse().unwrap());

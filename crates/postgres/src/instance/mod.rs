@@ -31,7 +31,7 @@ use crate::layout::{NodeDir, term_of_passfile};
 use crate::programs::selected::SelectedPrograms;
 use crate::secrets::Keyring;
 use crate::sql::SqlConnection;
-use crate::version::VersionFeatures;
+use cluster::postgres_version::VersionFeatures;
 
 pub use failure::FailureTracker;
 pub use frozen::{Frozen, Retraction};

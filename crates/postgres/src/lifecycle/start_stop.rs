@@ -147,7 +147,8 @@ impl Lifecycle {
             let mut argv =
                 vec![self.pg.site.programs.path("postgres").display().to_string(), "-D".into(), pgdata];
             argv.extend(self.pg.config().command_line());
-            let env = environment();
+            let mut env = environment();
+            env.push(("PG_OOM_ADJUST_FILE".into(), "/proc/self/oom_score_adj".into()));
             let (log, run_as) = (self.pg.site.log.clone(), self.pg.site.run_as);
             self.pg
                 .site

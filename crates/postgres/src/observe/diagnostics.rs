@@ -14,7 +14,7 @@ use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::layout::NodeDir;
 use crate::sql::SqlConnection;
-use crate::version::VersionFeatures;
+use cluster::postgres_version::VersionFeatures;
 
 /// The timeout for all queries together.
 pub const LIMIT: Duration = Duration::from_secs(3);
@@ -100,7 +100,9 @@ const SLOTS: &str = "SELECT json_build_object('slots', coalesce(json_agg(json_bu
         ELSE pg_current_wal_lsn() END AS lsn) AS e WHERE NOT s.temporary";
 
 const COMMITS: &str = "SELECT json_build_object('commit_overrides', coalesce(json_agg(json_build_object(
-        'role', coalesce(r.rolname, ''), 'database', coalesce(d.datname, ''), 'value', split_part(c, '=', 2))), '[]'))
+        'role', coalesce(r.rolname, ''), 'database', coalesce(d.datname, ''), 'value', split_part(c, '=', 2))), '[]'),
+    'subscriptions', ARRAY(SELECT json_build_object('name', subname, 'database', datname, 'synchronous_commit', subsynccommit)
+        FROM pg_subscription JOIN pg_database own ON own.oid = subdbid WHERE subenabled))
     FROM pg_db_role_setting s CROSS JOIN unnest(s.setconfig) AS c
     LEFT JOIN pg_roles r ON r.oid = s.setrole LEFT JOIN pg_database d ON d.oid = s.setdatabase
     WHERE split_part(c, '=', 1) = 'synchronous_commit'";

@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use cluster::postgres_version::Version;
 use itertools::Itertools;
 use serde::Deserialize;
 
@@ -132,9 +133,9 @@ impl Server {
 
     /// Searches as PostgreSQL does (dfmgr.c). Loading the library instead would run its code.
     fn has_library(&self, name: &str) -> bool {
-        // Since PostgreSQL 18, `dynamic_library_path` also applies to `$libdir/name`.
-        let plain =
-            name.strip_prefix("$libdir/").filter(|rest| self.version >= 180_000 && !rest.contains('/'));
+        let plain = name
+            .strip_prefix("$libdir/")
+            .filter(|rest| Version(self.version).features().searches_libdir && !rest.contains('/'));
         let name = plain.unwrap_or(name);
         let exists = |path: &str| {
             ["", ".so"].into_iter().any(|suffix| {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::sql::{SqlConnection, read, text};
-use crate::version::VersionFeatures;
+use cluster::postgres_version::VersionFeatures;
 
 /// Returns one column, `vitals`. `{wal_status}` depends on the version.
 ///

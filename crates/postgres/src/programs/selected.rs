@@ -14,7 +14,7 @@ use crate::blocking::off_loop;
 use crate::error::{Error, Result};
 use crate::layout::major_of;
 use crate::programs::Programs;
-use crate::version::TABLE;
+use cluster::postgres_version::TABLE;
 
 /// The file in the node's directory that names the programs selected last.
 const RECORD: &str = "bin_dir";

@@ -3,14 +3,19 @@
 //! A former primary still has its original slots. They make the slot sync worker fail (`synchronize_one_slot`
 //! in slotsync.c), and would be stale after another promotion. PostgreSQL also does not report a missing
 //! copy, which stays missing until the subscriber passes the oldest position that the standby retains.
+//!
+//! From PostgreSQL 19, slots can appear at `wal_level = replica`. Synchronization then runs only while they exist,
+//! because the feedback that it needs holds back VACUUM.
 
 use std::sync::Arc;
 
+use os::durable;
 use os::sync::Mutex;
 
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::quote::literal;
+use crate::settings::ConfigManager;
 
 /// Lists the primary's logical slots. Includes those without `failover`, which are never copied and so are
 /// lost at every change of primary.
@@ -24,13 +29,39 @@ const LEFTOVERS: &str = "SELECT slot_name FROM pg_replication_slots \
 
 pub struct FailoverSlots {
     pg: Arc<Instance>,
+    settings: Arc<ConfigManager>,
+    /// Whether the server was last told to synchronize on demand; `None` until this process has told it.
+    on_demand: Mutex<Option<bool>>,
     /// The primary's logical slots that have not been synchronized to this standby yet.
     unsynced: Mutex<Vec<String>>,
 }
 
 impl FailoverSlots {
-    pub(crate) fn new(pg: Arc<Instance>) -> Self {
-        Self { pg, unsynced: Mutex::default() }
+    pub(crate) fn new(pg: Arc<Instance>, settings: Arc<ConfigManager>) -> Self {
+        Self { pg, settings, on_demand: Mutex::default(), unsynced: Mutex::default() }
+    }
+
+    /// Whether the WAL that this standby has replayed supports logical decoding. Needs PostgreSQL 19.
+    pub async fn is_decoding_enabled(&self) -> Result<bool> {
+        let sql = self.pg.shared_sql().await?;
+        Ok(sql.value("show its effective_wal_level", "SHOW effective_wal_level").await? == "logical")
+    }
+
+    /// Turns synchronization on or off, unless `wal_level = logical` keeps it on. Needs PostgreSQL 19.
+    pub async fn sync_on_demand(&self, is_needed: bool) -> Result<()> {
+        if *self.on_demand.lock() == Some(is_needed) {
+            return Ok(());
+        }
+        *self.on_demand.lock() = None;
+        let mark = self.pg.site.dir.slot_sync_mark();
+        if is_needed {
+            durable::replace_if_changed(&mark, b"", self.pg.site.run_as)?;
+        } else {
+            durable::remove(&mark)?;
+        }
+        self.settings.keep_configured(false).await?;
+        *self.on_demand.lock() = Some(is_needed);
+        Ok(())
     }
 
     /// The names of the slots that the next primary must have. Returns `NotReady` on a standby.
@@ -61,6 +92,9 @@ impl FailoverSlots {
         }
         let copies = sql.column("list its logical slots", COPIES).await?;
         *self.unsynced.lock() = originals.iter().filter(|name| !copies.contains(name)).cloned().collect();
+        if self.pg.differences().decodes_on_demand && !originals.is_empty() {
+            self.sync_on_demand(true).await?;
+        }
         Ok(())
     }
 

@@ -26,7 +26,8 @@ use crate::quote::conninfo;
 use crate::replication::remote_wal::{RemoteWal, RemoteWalFiles, files_query};
 use crate::roles::{REPLICATION, REWIND};
 use crate::secrets::Password;
-use crate::version::VersionFeatures;
+use crate::sql::without_timeouts;
+use cluster::postgres_version::{TABLE, VersionFeatures};
 
 /// Timeout for probing a source server. It is short, because an operator may be waiting and a proxy without a
 /// primary would hold the connection.
@@ -182,7 +183,7 @@ fn parse_source_probe(stdout: &str, address: &str) -> Option<SourceServer> {
     let (primary, checkpoint, segment_bytes, notice, streams, files) =
         serde_json::from_str::<(_, Timeline, u32, _, _, RemoteWalFiles)>(json).ok()?;
     // This format is used only to parse file names, so the magic number and page size do not matter.
-    let form = WalFormat { magic: 0, sysid, page_bytes: 0, segment_bytes };
+    let form = WalFormat { layout: &TABLE[0].wal, sysid, page_bytes: 0, segment_bytes };
     let form = segment_bytes.is_power_of_two().then_some(form)?;
     let wal = RemoteWal::of(files, address, timeline, &form).ok()?;
     let (address, oldest) = (address.to_string(), Lsn(form.segment_start(wal.oldest)));
@@ -233,10 +234,10 @@ fn source_conninfo(
 }
 
 /// Connection options that override the primary's timeouts, so that short ones cannot abort a clone or rewind
-/// during a disk or network stall.
+/// during a disk or network stall, or while `pg_rewind` reads the local WAL.
 fn session_options(features: &VersionFeatures) -> String {
     // The primary would spend half a second compiling the query with which pg_rewind lists its files.
-    let mut options = "-c statement_timeout=0 -c jit=off".to_string();
+    let mut options = format!("{} -c jit=off", without_timeouts(features));
     if features.settings_of_12 {
         options += &format!(" -c tcp_user_timeout=0 -c wal_sender_timeout={}s", STALL_LIMIT.as_secs());
     }
@@ -246,7 +247,6 @@ fn session_options(features: &VersionFeatures) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::version::TABLE;
 
     #[test]
     fn source_connections_use_tcp_keepalives() {

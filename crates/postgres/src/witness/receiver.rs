@@ -21,8 +21,8 @@ use wal::witness::WitnessStore;
 use crate::config::parameters::walsender_options;
 use crate::error::{Error, Result};
 use crate::secrets::Keyring;
-use crate::version::Version;
 use crate::witness::replication::{DuplexStream, ReplicationConnection, StreamMessage};
+use cluster::postgres_version::VersionFeatures;
 
 /// The timeout for connecting, logging in and the initial commands.
 pub const CONNECT_LIMIT: Duration = Duration::from_secs(3);
@@ -210,7 +210,7 @@ impl ReceiverTask<'_> {
         connect: &impl AsyncFn() -> Result<S>,
     ) -> Result<EndOfTimeline> {
         let name = self.upstream.me.to_string();
-        let features = Version(self.store.origin().major.saturating_mul(10_000)).differences()?;
+        let features = VersionFeatures::nearest(self.store.origin().major);
         let options = walsender_options(features).unwrap_or_default();
         let asking = async {
             let password = self.upstream.secrets.shown().replication;

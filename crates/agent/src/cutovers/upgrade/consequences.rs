@@ -5,27 +5,22 @@ use std::collections::BTreeMap;
 use api::upgrade::{ExtensionUpdate, UpgradeBody};
 use cluster::CodedError;
 use cluster::epoch::UpgradePlan;
+use cluster::postgres_version::{NEWEST_MAJOR, VersionFeatures};
 use postgres::consumers::CONFIRMATION_LIMIT;
 use postgres::upgrade_check::Survey;
-use postgres::upgrade_check::statistics::KEEPS_STATISTICS_SINCE;
-use postgres::version::TABLE;
 
 use crate::base::snapshot::Snapshot;
 use crate::cutovers::names::list;
 
-/// The first version from which `pg_upgrade` carries over logical slots and the state of subscriptions.
-const KEEPS_REPLICATION_SINCE: u32 = 17;
-/// The first version whose text search uses the collation provider of the database instead of libc.
-const TEXT_SEARCH_CHANGED_IN: u32 = 18;
-
 pub(super) fn check_versions(from: u32, to: u32) -> Result<(), CodedError> {
-    let newest = TABLE[TABLE.len() - 1].major;
     let why = if to < from {
         format!(
             "the cluster runs PostgreSQL {from}, and cannot be downgraded to {to}. Specify a higher version"
         )
-    } else if to > newest {
-        format!("PostgreSQL {to} is not supported. Specify a version up to {newest}, or upgrade Tanist first")
+    } else if to > NEWEST_MAJOR {
+        format!(
+            "PostgreSQL {to} is not supported. Specify a version up to {NEWEST_MAJOR}, or upgrade Tanist first"
+        )
     } else {
         return Ok(());
     };
@@ -33,7 +28,7 @@ pub(super) fn check_versions(from: u32, to: u32) -> Result<(), CodedError> {
 }
 
 pub(super) fn refusals(survey: &Survey, from: u32, request: &UpgradeBody) -> Vec<CodedError> {
-    let is_kept = from >= KEEPS_REPLICATION_SINCE;
+    let is_kept = VersionFeatures::nearest(from).upgrade_keeps_replication;
     let all = [
         list(&survey.idle_logical_slots).filter(|_| is_kept).map(|names| {
             format!("TAN1126: the logical replication slots {names} are inactive. Start their consumers, or drop them")
@@ -70,6 +65,7 @@ pub(super) fn slow_consumers(slots: &[String]) -> Option<CodedError> {
 }
 
 pub(super) fn warnings(survey: &Survey, plan: &UpgradePlan, snapshot: &Snapshot) -> Vec<String> {
+    let [old, new] = [plan.from, plan.to].map(VersionFeatures::nearest);
     let members = snapshot.state.members.iter().filter(|(_, member)| member.is_data_member());
     let behind = members.filter(|(node, member)| {
         let server = snapshot.forecast_input().alive(node).and_then(|report| report.server.as_ref());
@@ -85,11 +81,11 @@ pub(super) fn warnings(survey: &Survey, plan: &UpgradePlan, snapshot: &Snapshot)
             survey
                 .logical_slots
                 .iter()
-                .filter(|_| plan.from < KEEPS_REPLICATION_SINCE)
+                .filter(|_| !old.upgrade_keeps_replication)
                 .chain(&survey.other_physical_slots),
         )
         .map(|names| format!("the replication slots {names} will be lost")),
-        list(&survey.logical_slots).filter(|_| plan.from >= KEEPS_REPLICATION_SINCE).map(|names| {
+        list(&survey.logical_slots).filter(|_| old.upgrade_keeps_replication).map(|names| {
             format!(
                 "until the standbys have synchronized the logical slots {names} again, a failover loses them"
             )
@@ -101,17 +97,43 @@ pub(super) fn warnings(survey: &Survey, plan: &UpgradePlan, snapshot: &Snapshot)
              'pgbackrest stanza-upgrade' afterward, and take a base backup"
                 .to_string()
         }),
-        (plan.to < KEEPS_STATISTICS_SINCE).then(|| {
+        (!new.upgrade_keeps_statistics).then(|| {
             format!(
                 "PostgreSQL {} starts without statistics, so queries may be slow until they are collected",
                 plan.to
             )
         }),
-        list(reindexed).filter(|_| (plan.from + 1..=plan.to).contains(&TEXT_SEARCH_CHANGED_IN)).map(
+        list(reindexed).filter(|_| old.text_search_uses_provider != new.text_search_uses_provider).map(
             |names| format!("rebuild the text search and pg_trgm indexes in the databases {names} afterward"),
         ),
     ];
-    all.into_iter().flatten().collect()
+    let sets_locks = snapshot.state.settings.parameters.contains_key("max_locks_per_transaction");
+    all.into_iter().flatten().chain(setting_warnings(survey, old, new, sets_locks)).collect()
+}
+
+fn setting_warnings(
+    survey: &Survey,
+    old: &VersionFeatures,
+    new: &VersionFeatures,
+    sets_locks: bool,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let major = new.major;
+    if survey.commit_timestamps {
+        warnings.push("the commit timestamps of earlier transactions will be lost".to_string());
+    }
+    let factor = new.locks_per_transaction / old.locks_per_transaction;
+    if factor > 1 && (sets_locks || survey.locks_per_transaction != old.locks_per_transaction) {
+        let needed = survey.locks_per_transaction.saturating_mul(factor);
+        warnings.push(format!(
+            "PostgreSQL {major} needs max_locks_per_transaction = {needed} to hold as many locks as now"
+        ));
+    }
+    if old.jit_by_default && !new.jit_by_default && !survey.sets_jit {
+        warnings
+            .push(format!("PostgreSQL {major} disables JIT compilation by default: set jit = on to keep it"));
+    }
+    warnings
 }
 
 /// The installed extensions whose version differs from that in `default_versions`.
@@ -140,6 +162,20 @@ mod tests {
     use itertools::Itertools as _;
 
     use super::*;
+
+    #[test]
+    fn changed_defaults_cause_warnings_only_where_they_matter() {
+        let said = |survey: &Survey, to, sets_locks| {
+            setting_warnings(survey, VersionFeatures::nearest(17), VersionFeatures::nearest(to), sets_locks)
+                .join("; ")
+        };
+        let plain = Survey { locks_per_transaction: 64, sets_jit: true, ..Survey::default() };
+        assert_eq!(said(&plain, 19, false), "");
+        assert!(said(&plain, 19, true).contains("= 128"));
+        let tuned = Survey { locks_per_transaction: 256, commit_timestamps: true, ..Survey::default() };
+        assert_eq!(said(&tuned, 18, true), "the commit timestamps of earlier transactions will be lost");
+        assert!(said(&tuned, 19, false).contains("= 512") && said(&tuned, 19, false).contains("jit = on"));
+    }
 
     #[test]
     fn each_flag_lifts_only_its_own_refusal() {

@@ -5,6 +5,7 @@
 //! saved in the directory `before`.
 
 mod certificates;
+mod inherited;
 mod running;
 
 use std::fs;
@@ -48,16 +49,6 @@ pub(super) fn run(program: &Path, args: &[&str]) -> Result<String, String> {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     Err(os::last_lines(&output))
-}
-
-/// Whether the server's user can read `file`, if necessary through a supplementary group such as Debian's
-/// `ssl-cert`.
-fn can_read(server: RunAs, file: &str) -> bool {
-    let mut with_groups = std::process::Command::new("setpriv");
-    with_groups.args([format!("--reuid={}", server.uid), format!("--regid={}", server.gid)]);
-    with_groups.args(["--init-groups", "test", "-r", file]);
-    run(Path::new("test"), &["-r", file]).is_ok()
-        || with_groups.output().is_ok_and(|out| out.status.success())
 }
 
 /// Finds another HA manager running on this host. One in a container counts only if it can reach `pgdata`.
@@ -154,7 +145,7 @@ impl RunningServer {
         // The server's user chooses these names, and must not obtain root's files through the agent.
         for file in self.tls.iter().flat_map(TlsFiles::kept) {
             let file = self.pgdata.join(file).display().to_string();
-            if !can_read(RunAs::for_server()?, &file) {
+            if run(Path::new("test"), &["-r", &file]).is_err() {
                 return Err(refusal(format!("the PostgreSQL user cannot read file '{file}'")));
             }
         }
@@ -192,11 +183,14 @@ impl RunningServer {
             && (self.listen == "*" || self.listen == "0.0.0.0" && has_ipv4())
     }
 
-    /// Adds the server's addresses and TLS files to the configuration file at `path`.
+    /// Adds the server's addresses, environment and TLS files to the configuration file at `path`.
     fn keep_access(&self, layout: &HostLayout, path: &Path) -> Result<(), HostError> {
         let mut config = HostConfig::load(path)?;
         if let Some(server) = config.postgres.as_mut().filter(|_| self.keeps_listen_addresses(layout)) {
             server.listen = vec![self.listen.clone()];
+        }
+        if let Some(server) = &mut config.postgres {
+            self.inherited.configure(&layout.dir, server)?;
         }
         if let Some(tls) = &self.tls {
             tls.configure(&self.pgdata, &layout.dir, &mut config)?;

@@ -123,6 +123,7 @@ impl HostLayout {
                 .map(|h| if is_wildcard_address(h) { "*".to_string() } else { h.clone() })
                 .collect(),
             socket_dir: None,
+            environment_file: None,
             unit: self.unit.clone(),
         };
         let proxy = ProxyPorts {

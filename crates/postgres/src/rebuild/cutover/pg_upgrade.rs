@@ -15,15 +15,13 @@ use crate::command::{background, watched};
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::programs::Programs;
+use crate::sql::without_timeouts;
 
 const JOBS_MAX: usize = 8;
 const OLD_OPTIONS: &str = "TANIST_OLD_OPTIONS";
 const NEW_OPTIONS: &str = "TANIST_NEW_OPTIONS";
 /// No server starts with this setting.
 const UNKNOWN_SETTING: &str = "tanist_check_only";
-/// Overrides the defaults of roles and databases.
-const SESSION_OPTIONS: &str =
-    "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 -c role=none";
 
 pub struct PgUpgrade<'a> {
     pub old: &'a Programs,
@@ -43,7 +41,9 @@ impl PgUpgrade<'_> {
         let (sockets, owner) = (PrivateSockets::create(pg)?, pg.site.run_as);
         let mut program = background(&self.new.path("pg_upgrade"), 0, owner);
         program.args(self.arguments(pg, &sockets)?).current_dir(self.work).envs(self.server_options()?);
-        program.env("PGOPTIONS", SESSION_OPTIONS).env("PGCTLTIMEOUT", STALL_LIMIT.as_secs().to_string());
+        // These override the defaults of roles and databases.
+        let options = format!("{} -c lock_timeout=0 -c role=none", without_timeouts(self.old.differences));
+        program.env("PGOPTIONS", options).env("PGCTLTIMEOUT", STALL_LIMIT.as_secs().to_string());
         // The lines after the last successful step.
         let complaint = Mutex::new(Vec::new());
         let collect = |line: &str| {
@@ -55,7 +55,8 @@ impl PgUpgrade<'_> {
             }
             true
         };
-        let status = match watched::run("pg_upgrade", program, &Watchdog::new(STALL_LIMIT), collect).await {
+        let watchdog = Watchdog::with_servers(STALL_LIMIT, vec![self.old_data.into(), self.new_data.into()]);
+        let status = match watched::run("pg_upgrade", program, &watchdog, collect).await {
             Err(Error::ProgramFailed { why, .. }) => why,
             other => return other,
         };

@@ -56,10 +56,9 @@ impl PrivateSockets {
         Ok(Self { dir, _watcher })
     }
 
-    /// The setting with which a server reads its configuration in binary upgrade mode, if it needs one. These
-    /// releases reject a `max_slot_wal_keep_size` in a file even if the command line overrides it.
+    /// The setting with which a server reads its configuration in binary upgrade mode, if it needs one.
     pub fn upgrade_config(&self, programs: &Programs, pgdata: &Path, owner: RunAs) -> Result<Option<String>> {
-        if !(170_000..=170_005).contains(&programs.version.0) {
+        if !programs.version.upgrade_rejects_slot_limit() {
             return Ok(None);
         }
         let file = self.dir.join("upgrade.conf");

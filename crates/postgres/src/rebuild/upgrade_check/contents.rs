@@ -17,12 +17,16 @@ const SERVER: &str = "SELECT
     ARRAY(SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary) AS logical_slots,
     ARRAY(SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT active) AS idle_logical_slots,
     ARRAY(SELECT slot_name FROM pg_replication_slots
-        WHERE slot_type = 'physical' AND NOT temporary AND slot_name !~ '^tanist_') AS other_physical_slots,
+        WHERE slot_type = 'physical' AND NOT temporary
+            AND slot_name !~ '^tanist_|^pg_conflict_detection$') AS other_physical_slots,
     ARRAY(SELECT subname FROM pg_subscription) AS subscriptions,
     ARRAY(SELECT gid FROM pg_prepared_xacts) AS prepared_transactions,
     ARRAY(SELECT rolname FROM pg_roles WHERE rolname ~ '^tanist_link_' AND rolcanlogin) AS link_roles,
     current_setting('archive_mode') <> 'off' AS archives,
     current_setting('data_checksums')::bool AS checksums,
+    current_setting('track_commit_timestamp')::bool AS commit_timestamps,
+    current_setting('max_locks_per_transaction')::int AS locks_per_transaction,
+    EXISTS (SELECT FROM pg_file_settings WHERE lower(name) = 'jit') AS sets_jit,
     (SELECT json_object_agg(name, default_version) FROM pg_available_extensions) AS default_versions";
 
 /// OIDs from 16384 on belong to objects that were created after `initdb`. `datlocprovider` is new in PostgreSQL 15.
@@ -62,10 +66,15 @@ pub struct Survey {
     pub link_roles: Vec<String>,
     pub archives: bool,
     pub checksums: bool,
+    pub commit_timestamps: bool,
+    pub locks_per_transaction: u32,
+    pub sets_jit: bool,
     /// The extensions that the running version offers.
     pub default_versions: BTreeMap<String, String>,
     /// The size of the transaction status files.
     pub copied_bytes: u64,
+    /// The part of `copied_bytes` that is in `pg_multixact`.
+    pub multixact_bytes: u64,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -123,6 +132,8 @@ pub async fn survey(pg: &Instance) -> Result<Survey> {
         *database = Database { name: database.name.clone(), ..contents };
     }
     let copied = COPIED.map(|name| pg.site.dir.conf(name));
-    survey.copied_bytes = off_loop(move || Ok(copied.iter().map(|path| tree_bytes(path)).sum())).await?;
+    let [transactions, multixacts] = off_loop(move || Ok(copied.map(|path| tree_bytes(&path)))).await?;
+    survey.copied_bytes = transactions + multixacts;
+    survey.multixact_bytes = multixacts;
     Ok(survey)
 }

@@ -12,7 +12,6 @@ use cluster::epoch::UpgradePlan;
 use super::client::Client;
 use super::contents::Survey;
 use super::scratch::Scratch;
-use super::statistics::KEEPS_STATISTICS_SINCE;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::programs::Programs;
@@ -33,6 +32,8 @@ const DUMP_OPTIONS: [&str; 7] = [
 ];
 /// The assumed rate at which the new catalogs are flushed and sent to a standby.
 const BYTES_PER_MS: u64 = 60_000;
+/// The assumed rate at which `pg_upgrade` converts multixacts, of which the copy has none.
+const MULTIXACT_BYTES_PER_MS: u64 = 100_000;
 /// The assumed time to carry over the statistics of a column, which the empty tables of the copy lack.
 const COLUMN_TIME: Duration = Duration::from_micros(300);
 
@@ -69,9 +70,14 @@ pub async fn rehearse(
     let began = Instant::now();
     PgUpgrade { old, old_data: copy, new, new_data, superuser, work, live_check: false }.run(pg).await?;
     let columns: u32 = survey.databases.iter().map(|database| database.analyzed_columns).sum();
-    let statistics = if plan.to >= KEEPS_STATISTICS_SINCE { COLUMN_TIME * columns } else { Duration::ZERO };
+    let statistics =
+        if new.differences.upgrade_keeps_statistics { COLUMN_TIME * columns } else { Duration::ZERO };
     let transfer = Duration::from_millis(survey.needs().bytes.values().sum::<u64>() / BYTES_PER_MS);
-    Ok(began.elapsed() + statistics + transfer)
+    let mut expected = began.elapsed() + statistics + transfer;
+    if old.differences.wide_multixacts != new.differences.wide_multixacts {
+        expected += Duration::from_millis(survey.multixact_bytes / MULTIXACT_BYTES_PER_MS);
+    }
+    Ok(expected)
 }
 
 async fn copy_schema(pg: &Instance, programs: &Programs, pgdata: &Path, superuser: &str) -> Result<()> {

@@ -14,9 +14,6 @@ use crate::instance::Instance;
 use crate::rebuild::cutover::Workspace;
 use crate::sql::{self, SqlConnection};
 
-/// The first version whose `pg_upgrade` carries over the statistics of columns.
-pub const KEEPS_STATISTICS_SINCE: u32 = 18;
-
 const QUERY_LIMIT: Duration = Duration::from_secs(120);
 /// Holds the foreign tables that had statistics, by database. Analyzing another might read a huge remote table.
 const FOREIGN_FILE: &str = "analyzed-foreign-tables.json";

@@ -13,7 +13,7 @@ tanist_backup_credentials: ""
 tanist_package: tanist
 tanist_package_file: ""
 tanist_postgresql_version: "{{ _tanist_majors | max | default('') }}"
-tanist_postgresql_packages: "{{ [_tanist_apt_postgresql] if ansible_facts.pkg_mgr == 'apt' else ['postgresql-server'] }}"
+tanist_postgresql_packages: "{{ [_tanist_apt_postgresql] if ansible_facts.pkg_mgr == 'apt' else _tanist_rpm_postgresql }}"
 tanist_upgrade_flags: ""
 tanist_backup_packages: [pgbackrest]
 

@@ -33,6 +33,7 @@ _tanist_majors: >-
 # A member that missed a major upgrade still has the old version, so the highest one is the cluster's.
 _tanist_changes_major: "{{ _tanist_majors | length > 0 and tanist_postgresql_version | int not in [0, _tanist_majors | max] }}"
 _tanist_apt_postgresql: "postgresql{{ '-' ~ tanist_postgresql_version if tanist_postgresql_version else '' }}"
+_tanist_rpm_postgresql: [postgresql-server, postgresql-contrib]
 
 _tanist_key_layers:
   - kind: data

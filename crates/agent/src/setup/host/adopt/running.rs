@@ -16,6 +16,7 @@ use postgres::unlogged::{self, UnloggedReport};
 use serde::Deserialize;
 
 use super::certificates::TlsFiles;
+use super::inherited::Inherited;
 use super::{refusal, run};
 use crate::setup::host::HostError;
 
@@ -85,6 +86,8 @@ pub struct RunningServer {
     /// The directory of the server's Unix socket.
     #[serde(skip)]
     pub socket: String,
+    #[serde(skip)]
+    pub(super) inherited: Inherited,
     pub standby: bool,
     /// The number of standbys that stream from the server.
     pub standbys: u32,
@@ -164,6 +167,10 @@ impl RunningServer {
         if let Some(ca) = server_ca {
             let tls = said.tls.as_mut().ok_or_else(|| refusal("ssl is off, so omit --server-ca"))?;
             tls.keep_certificate(&place.pgdata, ca).map_err(|why| refusal(&why))?;
+        }
+        if let Some(pid) = pid {
+            said.inherited = Inherited::of(pid)
+                .map_err(|why| refusal(&format!("could not read its environment ({why})")))?;
         }
         Ok(Self { pgdata: place.pgdata, bin: place.bin, port, socket: place.socket, ..said })
     }
@@ -303,6 +310,7 @@ impl RunningServer {
             ),
         ];
         all.extend(self.tls.iter().flat_map(TlsFiles::notices));
+        all.extend(self.inherited.notices.clone());
         if let Some(dir) = self.settings.get("log_directory").filter(|dir| *dir != "log") {
             all.push(format!("The server will no longer log to {dir}: log_directory is not carried over."));
         }

@@ -88,6 +88,7 @@ impl UnmanagedServer {
         wants_unit: bool,
     ) -> Result<Self, HostError> {
         let no = HostError::NotReleasable;
+        crate::base::environment::load(host)?;
         let home = paths::server_dir(host)?;
         let role = role(&home);
         let asked = async {
