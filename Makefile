@@ -2,7 +2,7 @@
 # The longer scripts are in tools/.
 
 # soak-fuzz is last, because it saves a failing input in the work tree, after which nothing is recorded.
-SOAK = soak-simulator soak-conformance soak-proxy soak-applications soak-versions soak-e2e soak-life soak-guides soak-containers soak-rds soak-packages soak-fuzz
+SOAK = soak-simulator soak-conformance soak-proxy soak-applications soak-versions soak-newest soak-debian soak-e2e soak-life soak-guides soak-containers soak-rds soak-packages soak-fuzz
 # Each of these runs the recipe run-TARGET, and records the result in docs/internals/soak.md.
 RECORDED = $(SOAK) test-kubernetes test-arm64
 
@@ -69,11 +69,11 @@ run-soak-fuzz: ## fuzz each parser (FUZZ_SECONDS=300)
 	@tools/install fuzz
 	@tools/fuzz $(or $(FUZZ_SECONDS),300)
 
-run-soak-conformance: ## check the assumptions about PostgreSQL, and the WAL reader, on 16 to 18
+run-soak-conformance: ## check the assumptions about PostgreSQL, and the WAL reader, on 16 to 19
 	@tools/install test-all
 	@$(ON_DISK) tools/conformance
 	@bins=$$(tools/postgresql 16) && bins=$$bins:$$(tools/postgresql 17) && bins=$$bins:$$(tools/postgresql 18) && \
-		TANIST_TEST_PG_BINS="$$bins" $(ON_DISK) cargo test --locked --package postgres --test wal
+		bins=$$bins:$$(tools/postgresql 19) && TANIST_TEST_PG_BINS="$$bins" $(ON_DISK) cargo test --locked --package postgres --test wal
 
 run-soak-proxy: export TANIST_DIFFERENTIAL_SEEDS = $(or $(WORKLOADS),1..10001)
 run-soak-proxy: ## compare the proxy with a direct connection on random workloads (WORKLOADS=1..10001)
@@ -87,15 +87,24 @@ run-soak-applications: ## take Gitea, Synapse, Prefect and a PDO client through 
 	@[ -n "$$TANIST_BINARY" ] || cargo build --locked --quiet --package tanist
 	@$(ON_DISK) tests/applications/run
 
-run-soak-versions: ## run clusters on PostgreSQL 11 to 18
+run-soak-versions: ## run clusters on PostgreSQL 11 to 19
 	@tools/install test-all
 	@$(ON_DISK) tools/versions
 	@bin=$$(tools/postgresql 17) && TANIST_E2E_PG_BIN="$$bin" \
 		$(ON_DISK) cargo test --locked --package e2e -- --test-threads 1 failover:: secrets:: settings:: slots:: operations:: worst::
 
+run-soak-newest: ## test with PostgreSQL 19, and with pgBackRest and PgBouncer from Debian unstable (root)
+	@tools/test newest
+
+run-soak-debian: ## install the .deb on Debian 13, and follow the first guides (root)
+	@tools/install test-all
+	@[ -n "$$TANIST_BINARY" ] || cargo build --locked --quiet --package tanist
+	@root=$$(tools/debian trixie) && HOST_ROOT=$$root $(ON_DISK) tools/handbook \
+		--binary "$${TANIST_BINARY:-$(TARGET_DIR)/debug/tanist}" install first-cluster first-start application-proxy
+
 run-soak-e2e: ## run the slow end-to-end tests
 	@tools/install test-all
-	@$(ON_DISK) cargo test --locked --package e2e -- --test-threads 1 ::soak_ --skip life::
+	@$(ON_DISK) cargo test --locked --package e2e -- --test-threads 1 ::soak_ --skip life:: --skip _on_19
 
 run-soak-life: ## take three clusters through 100 operations and faults, and 12 years
 	@tools/install test-all

@@ -12,8 +12,8 @@ from schedule import Queue, read_costs, write_costs
 
 GROUPS: dict[str, list[str]] = {
     "core": suite.CORE,
-    "rest": [step for step in suite.STEPS if step not in suite.CORE],
-    "all": list(suite.STEPS),
+    "rest": [step for step in suite.STEPS if step not in suite.CORE + suite.SOAK],
+    "all": [step for step in suite.STEPS if step not in suite.SOAK],
     "build": [],
 } | {step: [step] for step in suite.STEPS}
 

@@ -21,6 +21,8 @@ BUILD = f"cargo build --all-targets {PACKAGES}"
 # Built separately: they need optimization, and turn on the deliberate faults of `cluster`.
 SIMULATOR_TESTS = "cargo test --locked --profile sim --package sim --package model --no-fail-fast"
 BUILDS_RELEASES = "upgrade::each_release_builds_and_runs"
+NEWEST_PROGRAMS = ["postgres/conformance", "postgres/wal", "proxy/differential", "backup/repository"]
+NEWEST_TESTS = ["failover::", "discarded_commits::", "backups::", "pgbouncer", "shared_cluster::", "warming::"]
 
 
 def shell(step: str, name: str, command: str, priority: Priority = Priority.NORMAL) -> Job:
@@ -107,6 +109,19 @@ def differential() -> list[Job]:
     return [Job("differential", "proxy/differential on 18", command, directory=program.directory)]
 
 
+def newest() -> list[Job]:
+    """Repeats tests on PostgreSQL 19, with the newest pgBackRest and PgBouncer."""
+    (postgresql,) = lines_of(["tools/postgresql", "19"])
+    (debian,) = lines_of(["tools/debian", "unstable"])
+    prefix = ["env", f"TANIST_TEST_PG_BIN={postgresql}", f"PATH={debian}/tanist/bin:{os.environ['PATH']}"]
+    prefix.append("TANIST_DIFFERENTIAL_SEEDS=1..1001")
+    jobs = [programs()[name] for name in NEWEST_PROGRAMS]
+    e2e = programs()["e2e/e2e"]
+    for name in tests_of(e2e, "--skip=::soak_", *NEWEST_TESTS) + tests_of(e2e, "_on_19"):
+        jobs.append(Job("newest", name, [*e2e.command, "--exact", name], directory=e2e.directory))
+    return [Job("newest", job.name, prefix + job.command, directory=job.directory) for job in jobs]
+
+
 def simulations() -> list[Job]:
     # `cargo run` would compile the simulator again with other features.
     run = f"{SIMULATOR_TESTS} --quiet --no-run; {shlex.quote(str(TARGET))}/sim/sim --scenarios scenarios"
@@ -149,6 +164,8 @@ STEPS: dict[str, Callable[[], list[Job]]] = {
     "dashboard": lambda: scripts("dashboard", "tools/dashboard"),
     "handbook": lambda: listed_by("handbook"),
     "tools": lambda: scripts("tools", "tools/chart", *sorted(Path("tests/tools").iterdir())),
+    "newest": newest,
 }
+SOAK = ["newest"]
 CORE = ["simulator", "tests", "failover"]
 WITHOUT_BUILD = {"lint", "simulator", "rustdoc", "simulations"}
