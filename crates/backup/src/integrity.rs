@@ -21,7 +21,7 @@ use crate::process;
 
 /// `verify` aborts if it cannot read the header of the oldest segment. If that file can be downloaded but not unpacked,
 /// this renames it to `SEGMENT.damaged`, which expires like a segment, and prints the segment's name.
-const SET_ASIDE_OLDEST: &str = r#"trap 'rm -f "$copy" "$copy.raw"' EXIT
+const SET_ASIDE_OLDEST: &str = r#"trap 'rm -f "$copy" "$copy.raw" "${copy%/*}"/*.damaged' EXIT
 for dir in $("$@" repo-ls "$archive" --filter='^[0-9A-F]{16}$'); do
     file=$("$@" repo-ls "$archive/$dir" --filter='^[0-9A-F]{24}-[0-9a-f]{40}(\.[a-z0-9]*)?$' | sed -n 1p)
     [ -z "$file" ] || break
@@ -34,7 +34,8 @@ else
     if printf %s "$said" | grep -Eq "$connection_errors"; then exit 0; fi
     case $said in *"$file [FormatError]"* | *"$file [CryptoError]"*) ;; *) exit 0 ;; esac
 fi
-"$@" repo-put --raw "$archive/$dir/${file%%-*}.damaged" <"$copy.raw"
+mv "$copy.raw" "${copy%/*}/${file%%-*}.damaged"
+"$@" archive-push --no-archive-async --reset-pg1-path "${copy%/*}/${file%%-*}.damaged"
 "$@" repo-rm "$archive/$dir/$file"
 echo "${file%%-*}""#;
 /// The maximum number of damaged segments at the start of the archive that one verification renames to

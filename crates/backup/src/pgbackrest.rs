@@ -145,12 +145,6 @@ impl Pgbackrest {
         process::output(command, TRANSFER_LIMIT).await.map_err(Error::Repository)
     }
 
-    /// Copies a local file into the repository, without encrypting it.
-    pub(crate) async fn upload_raw(&self, from: &Path, to: &str) -> Result<()> {
-        const PUT: &str = r#""$@" repo-put --raw "$to" <"$from""#;
-        self.script(PUT, &[("from", &from.to_string_lossy()), ("to", to)]).await.map(drop)
-    }
-
     pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = process::background(&self.program, 0, self.run_as);
         command.args(&self.command_line()[1..]).args(args);

@@ -7,6 +7,9 @@ use crate::error::{Error, Result};
 use crate::pgbackrest::Pgbackrest;
 use crate::process::REQUEST_LIMIT;
 
+/// The first version of pgBackRest without the command `repo-put`.
+const LACKS_PUT_SINCE: (u32, u32) = (2, 60);
+
 impl Pgbackrest {
     /// Also completes a creation that was interrupted, which pgBackRest takes for a corrupt repository.
     pub(crate) async fn create_stanza(&self) -> Result<()> {
@@ -41,6 +44,23 @@ impl Pgbackrest {
             }
         }
         Ok(())
+    }
+
+    /// Copies a local file into the repository, without encrypting it.
+    async fn upload_raw(&self, from: &Path, to: &str) -> Result<()> {
+        const PUT: &str = r#""$@" repo-put --raw "$to" <"$from""#;
+        const COPY: &str =
+            r#"new=$to.pgbackrest.tmp; install -D -m 640 "$from" "$new"; sync "$new"; mv "$new" "$to""#;
+        let from = &*from.to_string_lossy();
+        if self.version().await? < LACKS_PUT_SINCE {
+            return self.script(PUT, &[("from", from), ("to", to)]).await.map(drop);
+        }
+        let config = os::durable::text_if_exists(&self.config_file())?;
+        let option = |name| config.lines().find_map(|line| line.strip_prefix(name));
+        let (None, Some(directory)) = (option("repo1-type="), option("repo1-path=")) else {
+            return Err(Error::Repository(format!("{to} is missing; set backup.repository to a new prefix")));
+        };
+        self.script(COPY, &[("from", from), ("to", &format!("{directory}/{to}"))]).await.map(drop)
     }
 
     async fn change_stanza(&self, args: &[&str]) -> Result<()> {

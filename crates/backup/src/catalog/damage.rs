@@ -5,8 +5,9 @@
 use failover::backup::Damage;
 use os::durable;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, reports_damage};
 use crate::pgbackrest::Pgbackrest;
+use crate::process::TRANSFER_LIMIT;
 
 const FILE: &str = "tanist-verified.json";
 
@@ -18,13 +19,15 @@ impl Pgbackrest {
 
     /// Replaces the result of the last verification.
     pub async fn store_damage(&self, damage: &Damage) -> Result<()> {
-        let (local, path) = (self.dir.join(FILE), format!("{}/{FILE}", self.archive().await?));
+        let local = self.dir.join(FILE);
         durable::replace(
             &local,
             &serde_json::to_vec(damage).expect("it has only plain values"),
             self.run_as,
         )?;
-        self.upload_raw(&local, &path).await
+        // The archive takes any file that is not named like a segment. Without `pg1-path`, no database is needed.
+        let push = ["archive-push", "--no-archive-async", "--reset-pg1-path", &local.to_string_lossy()];
+        self.request(&push, TRANSFER_LIMIT).await.map(drop)
     }
 
     /// Returns whether the manifest of the backup `label` can be read. If not, marks that backup as found damaged by `run`.
@@ -43,7 +46,15 @@ impl Pgbackrest {
     /// prevent a restore; the next verification replaces it.
     pub(super) async fn damage_in(&self, archive: &str) -> Result<Damage> {
         const GET: &str = r#""$@" repo-get --raw --ignore-missing "$file" || [ $? = 1 ]"#;
-        let text = self.script(GET, &[("file", &format!("{archive}/{FILE}"))]).await?;
+        let file = format!("{archive}/{FILE}");
+        let mut text = self.script(GET, &[("file", &file)]).await?;
+        // Release 0.2.0 did not encrypt this file.
+        if !text.is_empty() && !text.starts_with('{') {
+            match self.request(&["repo-get", &file], TRANSFER_LIMIT).await {
+                Err(Error::Repository(why)) if reports_damage(&why) => {}
+                decrypted => text = decrypted?,
+            }
+        }
         Ok(serde_json::from_str(&text).unwrap_or_default())
     }
 }
