@@ -422,6 +422,7 @@ fn soak_upgrade_keeps_multixacts_and_large_objects_on_19() {
         let old = new.join("../../18/bin").canonicalize().unwrap();
         let cluster = begin("major-19", |o| o.pg_bin = Some(old)).await;
         let primary = cluster.leader().await;
+        let term = cluster.term().await;
         sql(&cluster, &primary, "ALTER DATABASE postgres SET standard_conforming_strings = off");
         assert_fails(upgrade(&cluster, &new), "non-standard string literals");
         sql(&cluster, &primary, "ALTER DATABASE postgres RESET ALL");
@@ -432,6 +433,7 @@ fn soak_upgrade_keeps_multixacts_and_large_objects_on_19() {
         tanist(&cluster, &["settings", "hba", "add", rule]);
         assert_fails(upgrade(&cluster, &new), "radius");
         tanist(&cluster, &["settings", "hba", "remove", rule]);
+        assert_eq!(cluster.term().await, term, "a refusal stops nothing");
 
         sql(&cluster, &primary, MULTIXACTS);
         let before = [OBJECTS, MEMBERS].map(|query| sql(&cluster, &primary, query));

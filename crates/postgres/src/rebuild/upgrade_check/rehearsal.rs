@@ -30,6 +30,11 @@ const DUMP_OPTIONS: [&str; 7] = [
     "--no-sync",
     "--lock-wait-timeout=60000",
 ];
+/// `pg_dumpall` omits the settings of the databases that `initdb` creates, but `pg_upgrade` carries them over.
+const OMITTED_SETTINGS: &str = "SELECT format(
+        'INSERT INTO pg_catalog.pg_db_role_setting SELECT oid, %s, %L FROM pg_catalog.pg_database WHERE datname = %L;',
+        setrole, setconfig, datname)
+    FROM pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase WHERE datname IN ('postgres', 'template1')";
 /// The assumed rate at which the new catalogs are flushed and sent to a standby.
 const BYTES_PER_MS: u64 = 60_000;
 /// The assumed rate at which `pg_upgrade` converts multixacts, of which the copy has none.
@@ -85,10 +90,14 @@ async fn copy_schema(pg: &Instance, programs: &Programs, pgdata: &Path, superuse
     // The dump creates every role except the current one, and `initdb` creates the bootstrap superuser.
     let role = format!("--role={superuser}");
     let dump = [&DUMP_OPTIONS[..], &[file.as_str(), role.as_str()]].concat();
-    Client::of_member(pg).await?.run("pg_dumpall", DATABASE, &dump, COPY_LIMIT).await?;
+    let settings = format!("{}-settings.sql", pgdata.display());
+    let live = Client::of_member(pg).await?;
+    live.run("pg_dumpall", DATABASE, &dump, COPY_LIMIT).await?;
+    live.psql(DATABASE, &["-c", OMITTED_SETTINGS, "--output", &settings], COPY_LIMIT).await?;
     initdb_like(pg, programs, pgdata, None).await?;
     let server = PrivateServer::start(pg, programs, pgdata, &["-b"]).await?;
     let client = Client::of_private(pg, &server, programs, superuser);
     client.psql(DATABASE, &[file.as_str(), "--output=/dev/null"], COPY_LIMIT).await?;
+    client.psql(DATABASE, &["--file", &settings], COPY_LIMIT).await?;
     server.stop().await
 }
