@@ -86,6 +86,19 @@ fn after_a_promotion_without_a_checkpoint_pg_rewind_up_to_15_does_nothing() {
     let (mut old, successor) = diverged(&harness);
     recover(&mut old);
     let checkpointer = FrozenProcess::new(process::find(&successor, "checkpointer").unwrap());
+    if successor.major() >= 19 {
+        // The promotion ends with a barrier, which every process must answer.
+        let session = Session::open(&successor);
+        session.sql("select pg_promote(false)");
+        let startup = "select wait_event from pg_stat_activity where backend_type = 'startup'";
+        wait_until("the barrier", || session.sql(startup) == "ProcSignalBarrier");
+        assert_eq!(session.sql("select pg_is_in_recovery()"), "t");
+        drop(checkpointer);
+        wait_until("the promotion", || session.sql("select pg_is_in_recovery()") == "f");
+        let (ok, output) = rewind(&old, &successor);
+        assert!(ok && output.contains("Done!"), "{output}");
+        return;
+    }
     successor.promote();
     assert_eq!(ControlFile::read(&successor.pgdata).unwrap().timeline.0, 1);
     let (ok, output) = rewind(&old, &successor);

@@ -107,7 +107,7 @@ fn a_reply_read_after_the_reload_is_counted_by_the_new_rule() {
         set(&primary, NAMES, "ANY 1 (nobody)");
         drop(frozen);
         let read = "select flush_lsn from pg_stat_replication where application_name = 'b'";
-        wait_until("the reply to be read", || observer.sql(read) == end.to_string());
+        wait_until("the reply to be read", || observer.sql(read).parse().ok() == Some(end));
         assert_eq!(priority(&observer, "b"), "0");
         assert!(observer.waits(client.pid) && !waiting.is_finished(), "b is no longer named");
         set(&primary, NAMES, "ANY 1 (b)");
@@ -217,7 +217,7 @@ fn relaxed_rule_releases_commits_only_at_the_next_reply() {
     b.receive_to(end);
     b.acknowledge(end);
     let read = "select flush_lsn from pg_stat_replication where application_name = 'b'";
-    wait_until("the reply to be read", || observer.sql(read) == end.to_string());
+    wait_until("the reply to be read", || observer.sql(read).parse().ok() == Some(end));
     set(&primary, NAMES, "ANY 1 (b)");
     wait_until_proven_stable("all that it waits for is there, and it waits", || !waiting.is_finished());
     b.acknowledge(end);

@@ -83,7 +83,7 @@ fn standby_with_half_a_record_requests_nonexistent_wal() {
         wait_until("the error in the standby log", || words.iter().any(|w| standby.log().contains(w)));
         let observer = Session::open(&standby);
         wait_until_proven_stable("it has stalled", || {
-            observer.sql("select pg_last_wal_replay_lsn()") == message.to_string()
+            observer.sql("select pg_last_wal_replay_lsn()").parse().ok() == Some(message)
                 && observer.sql("select count(*) from t") == "0"
         });
         standby.stop_fast();

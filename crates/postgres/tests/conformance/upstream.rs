@@ -168,8 +168,11 @@ fn pg_stat_wal_receiver_is_empty_while_connecting() {
     wait_until_gone(old);
     wait_until("one that connects", || receiver(&standby).is_some());
     let observer = Session::open(&standby);
-    wait_until_proven_stable("a process and no row", || {
-        observer.sql("select count(*) from pg_stat_wal_receiver") == "0" && receiver(&standby).is_some()
+    let expected = if standby.major() < 19 { "0|" } else { "1|connecting" };
+    let is_expected = || observer.sql("select count(*), min(status) from pg_stat_wal_receiver") == expected;
+    wait_until("the view", is_expected);
+    wait_until_proven_stable("a process that does not stream", || {
+        is_expected() && receiver(&standby).is_some()
     });
     let connecting = receiver(&standby).unwrap();
     send(connecting, Signal::SIGTERM);
