@@ -1,4 +1,4 @@
-//! Measures the load that clusters put on etcd, for `docs/concepts/etcd.md`: `cargo run --release -p store
+//! Measures the load that clusters put on etcd, for `docs/reference/etcd.md`: `cargo run --release -p store
 //! --example etcd_load -- 100`.
 //!
 //! Each cluster is three real store handles on a state with a full history. The clusters idle, fail over one
