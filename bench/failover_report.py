@@ -17,7 +17,9 @@ Run = dict[str, Any]
 Case = tuple[str, dict[str, list[Run]]]
 Rows = Iterator[list[str]]
 
-SETUP = """Clients reach Tanist through its proxy, and tuned Patroni through HAProxy. The **floor** is three plain servers with quorum commit, failed over by a script that knows the fault in advance. The network adds {round_trip_ms:g} ms to each round trip. Four clients each insert a row every 2 ms. The **large** database adds 16 pgbench clients at full speed, at scale {scale} in {shared_buffers} of shared buffers. [bench/README.md](../../bench/README.md) defines the contenders and the columns. Times are medians unless marked. In the times until a failure is tolerated and until a member has rejoined, a failed run counts as never finishing. Of the floor's times, only the downtime is optimized.
+SETUP = """Clients reach Tanist through its proxy, and tuned Patroni through HAProxy. The **floor** is three plain servers with quorum commit, failed over by a script that knows the fault in advance. The network adds {round_trip_ms:g} ms to each round trip. Four clients each insert a row every 2 ms. The **large** database adds 16 pgbench clients at full speed, at scale {scale} in {shared_buffers} of shared buffers.
+
+[bench/README.md](../../bench/README.md) defines the contenders and the columns. Times are medians unless marked. Of the floor's times, only the downtime is optimized. **TPS before** is the rate of pgbench with the large database. Otherwise it is that of the four clients, whose single inserts take [a second round trip](../concepts/proxy.md#the-cost-of-resolving-single-writes) through Tanist's proxy.
 
 Through Tanist's proxy, the four clients queue behind the held pgbench clients, whereas on the floor they have their own connections. The floor leaves the renaming of recycled WAL segments to PostgreSQL, which flushes after each one during a promotion; Tanist renames them beforehand with one flush. The floor's standby logs in with 4,096 SCRAM iterations, and Tanist's with one."""
 TARGETS = f"""`bench/run` generates this page together with the [measurements](../docs/reference/benchmarks.md). The ratios of events compare median downtimes. Detection is the default timeout of {DETECTION_SECONDS} s. The proxy's CPU time per transaction is [measured separately](../docs/reference/proxy-benchmarks.md): it must be at most 1.0 times PgBouncer's with simple queries (aim: 0.92), and 0.8 times with prepared statements (aim: 0.7)."""
@@ -73,7 +75,7 @@ def downtime(cases: list[Case]) -> Rows:
                    seconds(max(run["gap_s"] for run in runs)), f"{middle(runs, 'errors'):g}",
                    str(sum(run["lost"] for run in runs)), f"{middle(runs, 'tps'):.0f}",
                    *(seconds(middle(runs, key)) for key in ("later_gap_s", "recovered_s")),
-                   lost_range(runs, "lost_s"), lost_range(runs, "early_lost_s"),
+                   lost_range(runs, "early_lost_s"),
                    healing(own, "tolerant_s"), count(runs, "rewound")]
 
 
@@ -178,7 +180,7 @@ def sections(results: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:
     return [
         section("Downtime", SETUP.format_map({"round_trip_ms": 0, **results}),
                 ["Event", "Contender", "Runs", "Downtime", "Maximum", "Client errors", "Rows lost", "TPS before",
-                 "Longest later pause", "Until 90 % throughput", "Lost seconds", f"Lost in the first {EARLY_WINDOW_SECONDS} s",
+                 "Longest later pause", "Until 90 % throughput", f"Lost in the first {EARLY_WINDOW_SECONDS} s",
                  "Until a failure is tolerated", "Runs rewound"],
                 downtime(cases)),
         section("Steps of Tanist's downtime", "Median milliseconds, from the logs of the agents, servers and proxy.",
