@@ -104,7 +104,7 @@ impl SourceConnector {
         let query = format!(
             "SELECT json_build_array(NOT pg_is_in_recovery(), (pg_control_checkpoint()).timeline_id, \
              (pg_control_init()).bytes_per_wal_segment, nullif(current_setting('{NOTICE}', true), '')::json, \
-             EXISTS (SELECT FROM pg_stat_wal_receiver), ({}))",
+             EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status IS DISTINCT FROM 'connecting'), ({}))",
             files_query(PROBED_HISTORIES)
         );
         let result = self.psql(&conninfo, &["IDENTIFY_SYSTEM", &query], PROBE_TIMEOUT).await;
