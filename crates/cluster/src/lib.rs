@@ -47,7 +47,6 @@ pub mod mutant;
 pub mod operation;
 pub mod plan;
 pub mod policy;
-pub mod postgres_version;
 mod protocol;
 mod query;
 pub mod rds;
@@ -71,5 +70,5 @@ pub use report::Report;
 pub use state::ClusterState;
 pub use types::{
     BadLsn, CodedError, Lsn, MemberId, NodeId, Position, StoreId, StoreRelation, Term, Time, Timeline,
-    address, node,
+    address, node, postgres_version,
 };

@@ -1,9 +1,10 @@
-//! Value types: names, terms, WAL positions, addresses, time, and rows of the settings tables.
+//! Value types: names, terms, WAL positions, addresses, time, PostgreSQL versions, and rows of the settings tables.
 
 pub mod address;
 mod coded_error;
 mod lsn;
 pub mod node;
+pub mod postgres_version;
 pub(crate) mod setting;
 mod store_id;
 mod term;
