@@ -85,12 +85,13 @@ def lost_range(runs: list[Run], key: str) -> str:
 
 
 def judge_lost(contenders: dict[str, list[Run]], detection: float) -> list[str]:
-    """There is no ratio unless both have lost something: a gain is only a change in the machine's speed."""
+    """There is no ratio unless every run has lost something: a gain is only a change in the machine's speed."""
     ours, floor = (middle(contenders[who], "lost_s") if who in contenders else inf for who in ("tanist", "floor"))
     unmeasured = judge(None, 1.5, 1.15)
     if inf in (ours, floor):
         return unmeasured
-    if ours <= detection or floor <= 0:
+    least = min(run["lost_s"] for who in ("tanist", "floor") for run in contenders[who] if "lost_s" in run)
+    if ours <= detection or least <= 0:
         return [*unmeasured[:-1], "**inconclusive**"]
     return judge((ours - detection) / floor, 1.5, 1.15)
 
