@@ -7,7 +7,7 @@ SOAK = soak-simulator soak-conformance soak-proxy soak-applications soak-version
 RECORDED = $(SOAK) test-kubernetes test-arm64
 
 .DEFAULT_GOAL := help
-.PHONY: help demo check test test-all test-rest advisories docs storm soak $(RECORDED) $(RECORDED:%=run-%) faults bench bench-proxy install deb dist release
+.PHONY: help demo check test test-all test-rest advisories docs site storm soak $(RECORDED) $(RECORDED:%=run-%) faults bench bench-proxy install deb dist release
 .NOTPARALLEL:
 
 PREFIX ?= /usr/local
@@ -52,6 +52,9 @@ advisories: ## check the dependencies for security advisories (downloads the Rus
 docs: ## regenerate the pages of docs/reference that come from the source code
 	TANIST_WRITE_DOCS=1 cargo test --locked --quiet --workspace --lib --bins --features tanist/aws reference_page_is_current
 	cargo xtask fix
+
+site: ## build the manual as HTML with a sidebar and search, in target/site
+	@tools/site
 
 storm: ## run randomized simulations (SEEDS=1..5001)
 	cargo run --locked --profile sim --quiet --package sim -- --seeds $(or $(SEEDS),1..5001)
