@@ -38,6 +38,7 @@ mod majors;
 mod members;
 mod metrics;
 mod network;
+mod notifications;
 mod offboarding;
 mod operations;
 mod overrides;

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use api::Status;
-use api::operations::{MaintenanceBody, RestartBody};
+use api::history::HistoryEntry;
+use api::operations::{MaintenanceBody, OperationList, RestartBody};
 use api::requests::CommandOutcome;
 use api::status::MemberStatus;
 use playground::layout::PlannedNode;
@@ -42,6 +43,16 @@ async fn history_has_one_line_for_each_restart(cluster: &TestCluster) {
     assert!(verbose.contains(detail) && !short.contains(detail), "{short}\n{verbose}");
 }
 
+fn restart_ended_with_the_last_member(cluster: &TestCluster) {
+    let history: Vec<HistoryEntry> = serde_json::from_str(&tanist(cluster, &["history", "--json"])).unwrap();
+    let restarts =
+        history.iter().filter(|entry| entry.short_line().is_some_and(|line| line.contains("restarted on")));
+    let list: OperationList =
+        serde_json::from_str(&tanist(cluster, &["operation", "list", "--json"])).unwrap();
+    let restart = list.operations.iter().find(|one| one.kind.to_string() == "restart").unwrap();
+    assert_eq!(restart.at_ms, Some(restarts.map(|entry| entry.at_ms).max().unwrap()));
+}
+
 #[test]
 fn minor_version_upgrade_causes_no_client_error() {
     run_test(async {
@@ -69,6 +80,7 @@ fn minor_version_upgrade_causes_no_client_error() {
         assert!(said.contains("restarted n1, n2, n3 in"), "{said}");
         assert!(cluster.stage.plan.data_nodes().all(|n| runs(n).starts_with(&newest)));
         history_has_one_line_for_each_restart(&cluster).await;
+        restart_ended_with_the_last_member(&cluster);
         cluster.wait_until("no pending restart", |s| s.members.iter().all(|m| m.note.is_empty())).await;
         cluster.writes_flow().await;
         end_without_client_errors(cluster).await;

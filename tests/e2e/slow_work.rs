@@ -5,12 +5,14 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use api::Status;
 use fault_matrix::fault::process::freeze;
 
 use crate::backups::commands::stdout;
 use crate::backups::repository::Repository;
 use crate::backups::source::{MANUAL, backup, command, enable, quiet_cluster, sql};
 use crate::harness::{TestCluster, run_test, tanist, try_local_sql, wait_until};
+use crate::metrics::scrape;
 use crate::proxy::client;
 
 #[test]
@@ -74,6 +76,16 @@ fn backup_resumes_after_a_switchover_and_copies_only_what_differs() {
 
         let mut taking = command(&cluster, &["backup", "now"]).stdout(Stdio::null()).spawn().unwrap();
         wait_until(|| held.exists(), "the files to be copied").await;
+        wait_until(|| tanist(&cluster, &["status"]).contains("In progress: backup"), "the status").await;
+        let runner = format!("{}: ", primary.name);
+        let names_runner = |status: &Status| {
+            status.operations.iter().flat_map(|one| &one.detail).any(|detail| detail.starts_with(&runner))
+        };
+        cluster.wait_until("the progress", names_runner).await;
+        let page = scrape(&primary, "text/plain");
+        let running =
+            page.lines().find(|line| line.starts_with("tanist_operation_running") && line.ends_with(" 1"));
+        assert!(running.is_some_and(|line| line.contains(r#"kind="backup""#)), "{page}");
         let before = copies.each_ref().map(|copy| copy());
         run("UPDATE changed SET n = 0 WHERE n = 1");
         cluster.hand_over().await;

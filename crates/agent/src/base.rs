@@ -10,6 +10,7 @@ pub(crate) mod environment;
 pub(crate) mod error;
 pub(crate) mod failing_proxies;
 pub(crate) mod heartbeat;
+mod job_progress;
 pub(crate) mod level;
 pub(crate) mod member_lock;
 pub(crate) mod member_server;

@@ -25,7 +25,7 @@
 //! | `security`, `standby_cluster` | certificates and secrets; the link to a source cluster |
 //! | `cutovers` | the background work of major upgrades and restores in place |
 //! | `backups` | archiving, backups and restore tests |
-//! | `telemetry`, `wal_witness` | metrics and traces; the WAL that a witness keeps |
+//! | `telemetry`, `wal_witness` | metrics, traces, logs and notifications; the WAL that a witness keeps |
 //! | `rpc`, `wal_transfer` | calls to other agents; WAL from other agents |
 //! | `monitor`, `settings` | probes, also of RDS; applying settings |
 //! | `secret_rotation` | what each member knows during a password rotation |
@@ -58,6 +58,7 @@ pub use base::paths::{guard_socket, pgdata, server_dir};
 pub use membership::join::{JoinRequest, JoinResponse};
 pub use security::token;
 pub use setup::{host, mounts, preflight};
+pub use telemetry::logs;
 
 /// What the command line needs to set up a standby cluster.
 pub mod standby {

@@ -208,7 +208,7 @@ impl Agent {
             }
         }
         if let Some(action) = effects.perform {
-            tracing::info!(?action, "action started");
+            tracing::info!(action = %action.as_ref(), "{action}: started");
             self.executor.begin(action);
         }
         if let Some(change) = effects.submit {
@@ -320,6 +320,8 @@ impl Agent {
         if let Some(mut report) = self.controller.next_report(now) {
             report.rds = self.context.shared.observed().map(|(observation, _)| Box::new(observation));
             report.checkup.clone_from(&self.context.shared.checkup.lock());
+            report.notified.clone_from(&self.context.shared.notified.lock());
+            report.jobs = self.context.shared.jobs.report(&self.context.shared.state());
             report.cpu_limited = self.context.shared.cpu_limited.load(Ordering::Relaxed);
             heartbeat::send(&self.context.peers, &mut report, &self.context.shared.snapshot());
             self.last_report = Some(report);

@@ -48,7 +48,7 @@ use crate::settings;
 use crate::settings::proxy::{self, ProxySettingsCheck};
 use crate::setup::host::declared;
 use crate::standby_cluster::StandbyCluster;
-use crate::telemetry::{incidents, proxy_errors, traces};
+use crate::telemetry::{history_log, incidents, notifications, proxy_errors, traces};
 use crate::wal_witness::receiver::WalWitness;
 use crate::wal_witness::retention;
 use crate::{backups, http};
@@ -222,7 +222,7 @@ fn spawn_sync_tasks(dispatcher: &Dispatcher, events: &mpsc::UnboundedSender<Cont
     }
 }
 
-/// Starts the tasks that admit hosts, follow the membership, observe RDS and export incidents and traces.
+/// Starts the tasks that admit hosts, follow the membership, observe RDS and report events.
 fn spawn_membership_tasks(context: &AgentContext) {
     let AgentContext { config, store, local, peers, shared, runtime } = context;
     declared::forget_pledge(config, runtime);
@@ -237,6 +237,8 @@ fn spawn_membership_tasks(context: &AgentContext) {
     tokio::spawn(follow_members(store.clone(), peers.clone(), local.clone(), config.clone()));
     tokio::spawn(proxy_errors::share(config.name.clone(), peers.clone(), shared.clone()));
     tokio::spawn(incidents::record(config.name.clone(), store.clone(), shared.clone()));
+    runtime.spawn(history_log::run(store.clone()));
+    runtime.spawn(notifications::run(Arc::new(config.clone()), shared.clone()));
     if let Some(collector) = config.traces.clone() {
         tokio::spawn(traces::send(collector, config.name.clone(), store.clone()));
     }

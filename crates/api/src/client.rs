@@ -1,6 +1,7 @@
 //! A client of the agents' HTTP API. Each request uses its own connection and has a timeout.
 
 mod connect;
+mod webhook;
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use crate::requests::Problem;
 use crate::status::Status;
 use connect::{AgentAddress, ConnectError};
 pub use connect::{TlsTrust, is_loopback};
+pub use webhook::Webhook;
 
 /// Timeout for one agent's response.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);

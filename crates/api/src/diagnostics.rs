@@ -208,6 +208,14 @@ pub struct CommitOverride {
     pub value: String,
 }
 
+/// One member's part of a support bundle.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct BundleFiles {
+    /// The text of each file, by its name.
+    pub files: BTreeMap<String, String>,
+}
+
 /// A subscription of logical replication.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

@@ -24,7 +24,7 @@ use crate::backups::{
     BackupBody, BackupHold, BackupList, BackupRun, RestoreBody, RestoreSummary, ResumeRestoreBody,
 };
 use crate::certificates::{self, ProxyCertificate, RotateCertificatesBody, RotateSecretsBody};
-use crate::diagnostics::Diagnostics;
+use crate::diagnostics::{BundleFiles, Diagnostics};
 use crate::history::HistoryEntry;
 use crate::node_stats::{NodeStats, StatsHistory};
 use crate::operations::{MaintenanceBody, OperationList, RestartBody, ScheduleBody};
@@ -201,6 +201,10 @@ endpoints! {
     vitals_history: GET "/v1/vitals/history" -> StatsHistory { access: Reader, waits: false };
     /// Get the recorded statistics of any member through this agent.
     member_vitals_history: GET "/v1/members/{node}/vitals/history" [node] -> StatsHistory { access: Reader, waits: false };
+    /// Returns this member's part of a support bundle, without secrets.
+    bundle: GET "/v1/bundle" ?(server_log: bool) -> BundleFiles { waits: false, is_slow: true };
+    /// Sends a test notification from this member.
+    test_notification: POST "/v1/notifications/test" -> CommandOutcome { access: Operator, over_rds: true, waits: false, is_slow: true };
     /// Returns the OpenAPI description of this API.
     openapi: GET "/v1/openapi.json" -> serde_json::Value { access: Reader, waits: false };
 
@@ -373,7 +377,7 @@ mod tests {
         assert_eq!([Anonymous, Reader].map(changes), ["log_in log_out", ""]);
         assert_eq!(
             changes(Operator),
-            "switchover cancel_switchover pause resume reload restart cancel_restart cancel_plan \
+            "test_notification switchover cancel_switchover pause resume reload restart cancel_restart cancel_plan \
              start_backup hold_backup start_restore_test maintenance search_clients disconnect_clients"
         );
     }

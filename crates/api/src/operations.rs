@@ -65,16 +65,30 @@ pub struct OperationStatus {
     pub id: Option<u64>,
     /// Description of the current step; null once the operation has ended.
     pub step: Option<String>,
-    /// What the members are doing in this step of a major upgrade or a restore in place.
+    /// What the members are doing in this step.
     pub detail: Option<String>,
     /// Null while the operation is running.
     pub outcome: Option<Outcome>,
     /// Why the operation is held up, or why it did not complete.
     pub error: Option<String>,
-    /// When an operation that has ended was last recorded, in Unix milliseconds.
+    /// When the operation ended, in Unix milliseconds.
     pub at_ms: Option<u64>,
     /// The copy of a restore in place, once it has reached its target.
     pub restored: Option<RestoredCopy>,
+}
+
+/// A running operation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct RunningOperation {
+    /// The kind, as in `/v1/operations`.
+    pub kind: String,
+    /// Description of the current step.
+    pub step: String,
+    /// What the members are doing in this step; null if unknown.
+    pub detail: Option<String>,
+    /// How much of that work is done; null if unknown.
+    pub percent: Option<u8>,
 }
 
 /// A scheduled operation.

@@ -72,6 +72,29 @@ pub struct ProxyStatus {
     /// The least time that `pool.resolve_autocommit` has recently added to a single write, in milliseconds; absent with few such writes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub write_round_trip_ms: Option<u64>,
+    /// The busiest pools, at most eight.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pools: Vec<PoolStatus>,
+}
+
+/// The connections of one pool of a proxy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct PoolStatus {
+    /// The user name.
+    pub user: String,
+    /// The database name.
+    pub database: String,
+    /// Whether the pool uses only the primary.
+    pub on_primary: bool,
+    /// Number of clients.
+    pub clients: u64,
+    /// Number of clients that have a server connection.
+    pub active: u64,
+    /// Number of clients that wait or are held.
+    pub waiting: u64,
+    /// Number of server connections.
+    pub servers: u64,
 }
 
 /// Clients of one application that are pinned for the same reason.
@@ -110,7 +133,7 @@ impl std::fmt::Display for PinnedClients {
     }
 }
 
-/// The listen addresses and pinned clients of a member's own proxy.
+/// The listen addresses and clients of a member's own proxy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct MemberProxy {
@@ -123,12 +146,58 @@ pub struct MemberProxy {
     /// The largest groups of pinned clients, at most six.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pins: Vec<PinnedClients>,
+    /// Number of client connections.
+    pub clients: u64,
+    /// Number of clients that have a server connection.
+    pub active: u64,
+    /// Number of clients waiting for a server connection because the pool is full.
+    pub waiting: u64,
+    /// Number of clients held because no server is available, as during a failover or switchover.
+    pub held: u64,
+    /// Longest current wait of a held or waiting client, in milliseconds.
+    pub wait_ms: u64,
+    /// Number of server connections.
+    pub servers: u64,
+    /// Number of clients that keep a server connection between transactions because of their session state.
+    pub pinned: u64,
+    /// The busiest pools, at most eight.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pools: Vec<PoolStatus>,
+}
+
+impl From<ProxyStatus> for MemberProxy {
+    fn from(proxy: ProxyStatus) -> Self {
+        let ProxyStatus { name, listens, listens_read, pins, pools, .. } = proxy;
+        let ProxyStatus { clients, active, waiting, held, wait_ms, servers, pinned, .. } = proxy;
+        Self {
+            name,
+            listens,
+            listens_read,
+            pins,
+            clients,
+            active,
+            waiting,
+            held,
+            wait_ms,
+            servers,
+            pinned,
+            pools,
+        }
+    }
 }
 
 impl ProxyStatus {
+    /// Leaves out as many pools as necessary for an agent to accept the report.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        serde_json::to_vec(self).unwrap_or_default()
+        const BYTES_MAX: usize = 4000;
+        let mut report = self.clone();
+        loop {
+            let bytes = serde_json::to_vec(&report).unwrap_or_default();
+            if bytes.len() <= BYTES_MAX || report.pools.pop().is_none() {
+                return bytes;
+            }
+        }
     }
 
     /// Parses a proxy's report. `name` comes from its certificate, and overrides the reported name.

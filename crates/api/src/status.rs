@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::failover_readiness::FailoverReadiness;
-use crate::operations::PlanStatus;
+use crate::operations::{PlanStatus, RunningOperation};
 use crate::proxies::{MemberProxy, ProxyStatus};
 use crate::requests::Problem;
 use crate::standby::SourceStatus;
@@ -74,6 +74,9 @@ pub struct Status {
     /// Members that a rolling restart has yet to restart, in order.
     #[serde(default)]
     pub restarts: Vec<String>,
+    /// Running operations.
+    #[serde(default)]
+    pub operations: Vec<RunningOperation>,
     /// Scheduled operations, earliest first.
     #[serde(default)]
     pub plans: Vec<PlanStatus>,

@@ -7,7 +7,9 @@ mod backups;
 mod checks;
 mod leftovers;
 mod member_problems;
+pub mod notable;
 mod notes;
+mod operations;
 mod problems;
 mod rds;
 mod readiness;
@@ -39,6 +41,7 @@ use readiness::outlook;
 
 pub use backups::{add_backups, broken_chain, damage_advice};
 pub use member_problems::{of_proxy as proxy_problem, proxy_warnings};
+pub use operations::running_operations;
 pub use unchecked_rewind::unchecked_rewind;
 
 /// A standby's reported replay lag of 0 is trusted only if it is at most this far behind the primary.
@@ -137,6 +140,7 @@ fn of_members(
         problems,
         outlook: leads.filter(|_| writable).map(foresee).unwrap_or_default(),
         restarts: state.restarts().into_iter().map(ToString::to_string).collect(),
+        operations: running_operations(state, reports),
         plans: planned(state),
         etcd: etcd.cloned(),
         ..Status::default()

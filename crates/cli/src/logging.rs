@@ -47,6 +47,7 @@ pub fn fatal(why: &anyhow::Error) {
 
 /// Logs through the guard. A blocked log must neither end nor delay the agent.
 pub fn log_to_guard() {
+    guard::log::keep_recent();
     let log = tracing_subscriber::fmt::layer().with_writer(|| LossyLog).with_ansi(false);
     let log = log.log_internal_errors(false).event_format(LogFormat).with_filter(log_filter());
     tracing_subscriber::registry().with(log).init();

@@ -204,26 +204,34 @@ pub enum RevertUpdate {
 /// A restarted agent may act on a state from before its own `Staged` update. Once the new directory is completely
 /// staged, `Freeze`, `Convert` and `Receive` therefore succeed without touching it. `Install` and `Thaw` do nothing
 /// unless the directory is frozen.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 pub enum CutoverTask {
     /// Archive the remaining WAL of the stopped primary, so that a restore can be undone.
+    #[display("archiving the last WAL")]
     Archive,
     /// Stop the server, and set `ServerReport::frozen` durably. In an upgrade, this fails unless the directory was
     /// shut down at the old primary's last checkpoint. In a restore, it fails unless the new directory is staged.
+    #[display("stopping PostgreSQL for the cutover")]
     Freeze,
     /// Stage the new directory with `pg_upgrade`. This fails if an earlier attempt was interrupted.
+    #[display("preparing the new data directory")]
     Convert,
     /// Stage the upgraded directory from the local data files and the catalogs that `from` has kept.
+    #[display("receiving the new files from {}", from.node)]
     Receive { from: MemberId },
     /// Replace the data directory with the staged one, and clear `ServerReport::frozen`.
+    #[display("installing the new data directory")]
     Install,
     /// Make the old directory usable again, and clear `ServerReport::frozen`. If `Install` has begun, this leaves
     /// either the new directory or one that is reported as empty. After `Retract`, it only returns the directory to
     /// being frozen for the epoch.
+    #[display("releasing the data directory")]
     Thaw,
     /// Stop the server, and freeze the directory for an attempt to revert the upgrade. Probes then report the new
     /// database. This fails if the directory has any WAL beyond the epoch's base, or if the old files are gone.
+    #[display("stopping the new version for a rollback")]
     Retract,
     /// Move the old files back into a retracted directory, which then waits for `Thaw`.
+    #[display("restoring the previous data directory")]
     Uninstall,
 }

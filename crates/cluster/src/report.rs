@@ -7,7 +7,7 @@ mod abbreviation;
 mod checks;
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -101,6 +101,12 @@ pub struct Report {
     /// Set only while the report is in transit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abbreviation: Option<Box<Abbreviation>>,
+    /// This member's work for cluster-wide operations. Each `what` is an `OperationKind`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<Progress>,
+    /// Present if this member is configured to send notifications.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub notified: Option<Box<Notified>>,
 }
 
 impl Report {
@@ -164,6 +170,8 @@ impl Report {
             checkup: None,
             cpu_limited: false,
             known_history: None,
+            jobs: Vec::new(),
+            notified: None,
             abbreviation: None,
         }
     }
@@ -429,6 +437,20 @@ pub struct StandbyProgress {
     /// The bytes per second that the standby has recently replayed, as the controller has measured them.
     #[serde(default)]
     pub replay_rate: u64,
+}
+
+/// What the operator has been told, as far as one member knows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Notified {
+    /// Increases with each delivered message.
+    pub sequence: u64,
+    /// The problems that were reported and not resolved, each as a code and a member or proxy, if any.
+    pub open: BTreeSet<(String, String)>,
+    /// The history has been reported up to this revision.
+    pub revision: u64,
+    /// This member's last delivery has just failed, so another should try.
+    pub yields: bool,
 }
 
 /// The progress of a long-running action, for display.

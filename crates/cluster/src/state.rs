@@ -198,6 +198,8 @@ impl Switchover {
     /// The two keys of the shared advisory lock with which a proxy marks a session that it is moving. The agents of the
     /// old and the new primary wait briefly for its release.
     pub const MOVE_LOCK: (i32, i32) = (0x5441_4e49, 1);
+    /// The recorded cause of a cancellation that is no failure.
+    pub const CANCELED_BY_OPERATOR: &str = "requested by an operator";
     /// The first key of the advisory lock that the agent holds while its restarted server waits for moving sessions.
     /// The second key is the old server's next transaction ID.
     pub const AWAIT_LOCK_CLASS: i32 = 0x5441_4e4a;

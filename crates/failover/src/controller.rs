@@ -263,6 +263,8 @@ impl Controller {
             checkup: None,
             cpu_limited: false,
             known_history: None,
+            jobs: Vec::new(),
+            notified: None,
             abbreviation: None,
         }
     }

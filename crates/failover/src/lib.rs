@@ -25,6 +25,7 @@
 //! | `lease`, `vip` | read leases; who may hold the virtual IP |
 //! | `verdict`, `state` | the output and the input of a decision |
 //! | [`operation`] | the coordinator and the next move of a recorded operation, such as a CA rotation |
+//! | [`notification`] | what the operator is told, and by which member |
 //! | [`founding`] | which of several empty hosts creates the cluster |
 //!
 //! [`rds`] stands apart: it makes the same decisions for instances that Amazon RDS runs.
@@ -42,6 +43,7 @@ mod decide;
 pub mod election;
 pub mod founding;
 pub mod lease;
+pub mod notification;
 pub mod operation;
 mod operations;
 pub mod rds;

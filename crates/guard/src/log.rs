@@ -7,6 +7,7 @@
 mod json;
 
 use std::borrow::Cow;
+use std::collections::VecDeque;
 use std::io::Write;
 use std::os::fd::AsFd;
 use std::sync::OnceLock;
@@ -16,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, SigmaskHow};
+use os::sync::Mutex;
 
 pub use json::JsonEntry;
 
@@ -27,6 +29,9 @@ const LAST_LINES_LIMIT: Duration = Duration::from_millis(500);
 pub(crate) const STACK_BYTES: usize = 128 * 1024;
 /// The number of lines that are queued but not yet written.
 static WAITING: AtomicUsize = AtomicUsize::new(0);
+/// The end of this log, if the process has asked to keep it.
+static RECENT: Mutex<Option<VecDeque<u8>>> = Mutex::new(None);
+const RECENT_BYTES_MAX: usize = 128 << 10;
 static STDOUT: AtomicBool = AtomicBool::new(false);
 static JSON: AtomicBool = AtomicBool::new(false);
 
@@ -46,6 +51,17 @@ pub(super) use log_line;
 pub fn configure(stdout: bool, json: bool) {
     STDOUT.store(stdout, Ordering::Relaxed);
     JSON.store(json, Ordering::Relaxed);
+}
+
+/// Keeps the end of this process's log in memory. In a container, it cannot be read back otherwise.
+pub fn keep_recent() {
+    *RECENT.lock() = Some(VecDeque::new());
+}
+
+/// The lines that [`keep_recent`] has kept.
+#[must_use]
+pub fn recent() -> String {
+    String::from_utf8_lossy(&Vec::from(RECENT.lock().clone().unwrap_or_default())).into_owned()
 }
 
 /// Whether the log goes to stdout instead of stderr.
@@ -143,6 +159,12 @@ fn writer() -> Option<&'static SyncSender<Vec<u8>>> {
 
 fn put_all(lines: &Receiver<Vec<u8>>) {
     for line in lines {
+        if let Some(recent) = &mut *RECENT.lock() {
+            while recent.len() + line.len() > RECENT_BYTES_MAX {
+                while recent.pop_front().is_some_and(|byte| byte != b'\n') {}
+            }
+            recent.extend(&line);
+        }
         if is_stdout() {
             put_on_stdout(&line);
         } else {

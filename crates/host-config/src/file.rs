@@ -168,6 +168,7 @@ mod tests {
             token_file: "/etc/tanist/token".into(),
             allow_drills: false,
             traces: None,
+            notifications: None,
             hooks: Hooks::default(),
             log: crate::log::LogSection { stdout: true, ..Default::default() },
             replica: crate::replica::ReplicaSection::default(),

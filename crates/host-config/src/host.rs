@@ -17,6 +17,7 @@ use crate::access::{ApiAccess, ClientTls, PostgresTls};
 use crate::address::check_address;
 use crate::first_start::FirstStart;
 use crate::log::LogSection;
+use crate::notifications::NotificationSection;
 use crate::replica::ReplicaSection;
 use crate::restore::RestoreSection;
 use crate::store::{self, StoreSection};
@@ -102,6 +103,9 @@ pub struct HostConfig {
     /// Commands that run when the member's role changes.
     #[serde(default)]
     pub hooks: Hooks,
+    /// Where problems and failovers are reported. Use the same section on all members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub notifications: Option<NotificationSection>,
     /// Destination, format and rotation of the logs.
     #[serde(default, skip_serializing_if = "LogSection::is_default")]
     pub log: LogSection,
@@ -358,6 +362,9 @@ impl HostConfig {
         }
         self.hooks.check()?;
         self.log.check()?;
+        if let Some(section) = &self.notifications {
+            section.check().map_err(|why| format!("[notifications]: {why}"))?;
+        }
         self.first_start.check().map_err(|why| format!("first_start.{why}"))?;
         if let Some(restore) = &self.restore {
             if !self.is_declared() {

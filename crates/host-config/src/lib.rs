@@ -16,6 +16,7 @@ mod first_start;
 mod host;
 mod installed;
 mod log;
+mod notifications;
 #[cfg(test)]
 mod reference;
 pub mod replica;
@@ -35,6 +36,7 @@ pub use host::{
 };
 pub use installed::{find_postgres, find_postgres_preferring, note_on_newer_postgres};
 pub use log::{LogFormat, LogSection};
+pub use notifications::NotificationSection;
 pub use restore::RestoreSection;
 pub use variables::UnknownVariable;
 pub use virtual_ip::{VipAddress, VirtualIp};

@@ -39,7 +39,7 @@ fn applies(path: &str) -> &'static str {
         ("listen", _) => "reload; rejoin for a new port",
         ("postgres_tls", "ca") | ("client_tls" | "postgres" | "proxy" | "tls" | "virtual_ip", _) => "restart",
         ("", "join" | "token_file" | "allow_drills" | "traces" | "wal_max_mb")
-        | ("api" | "hooks" | "log" | "postgres_tls" | "replica" | "store", _) => "reload",
+        | ("api" | "hooks" | "log" | "notifications" | "postgres_tls" | "replica" | "store", _) => "reload",
         _ => panic!("the reference does not say when {path} applies"),
     }
 }

@@ -104,6 +104,7 @@ impl Plan {
             zone: String::new(),
             priority: 0,
             traces: None,
+            notifications: None,
             hooks: Hooks::default(),
             log: host_config::LogSection::default(),
             replica: host_config::replica::ReplicaSection::default(),

@@ -69,8 +69,8 @@ impl Executor {
         self.running = Some(self.context.runtime.spawn(async move {
             let outcome = context.perform(&action).await;
             match &outcome {
-                Ok(_) => tracing::info!(?action, "action done"),
-                Err(why) => tracing::warn!(?action, %why, "action failed"),
+                Ok(_) => tracing::info!(action = %action.as_ref(), "{action}: done"),
+                Err(why) => tracing::warn!(action = %action.as_ref(), %why, "{action}: failed"),
             }
             context.local.failures.note_action(outcome.as_ref().err());
             if failover::retry::is_rebuild(&action) {

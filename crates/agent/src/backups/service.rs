@@ -116,8 +116,6 @@ pub(crate) struct BackupService {
     configuring: Arc<tokio::sync::Mutex<()>>,
     preparing: tokio::sync::Mutex<()>,
     uploading: tokio::sync::Mutex<()>,
-    backup_progress: Mutex<Option<Progress>>,
-    test_progress: Mutex<Option<Progress>>,
 }
 
 /// The runtime for backups, started at first use. It has its own thread, so that a hung file system cannot
@@ -162,15 +160,13 @@ impl BackupService {
             configuring: Arc::default(),
             preparing: tokio::sync::Mutex::default(),
             uploading: tokio::sync::Mutex::default(),
-            backup_progress: Mutex::default(),
-            test_progress: Mutex::default(),
         }
     }
 
     pub(super) fn progress(&self, job: Job) -> &Mutex<Option<Progress>> {
         match job {
-            Job::Backup => &self.backup_progress,
-            Job::Verify => &self.test_progress,
+            Job::Backup => &self.shared.jobs.backup,
+            Job::Verify => &self.shared.jobs.restore_test,
         }
     }
 

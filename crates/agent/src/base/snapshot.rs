@@ -12,7 +12,7 @@ use api::status::EtcdStatus;
 use assess::{add_backups, status_with};
 use cluster::health::Stalls;
 use cluster::rds::observation::FleetObservation;
-use cluster::report::{Checkup, Report};
+use cluster::report::{Checkup, Notified, Report};
 use cluster::{ClusterState, NodeId};
 use failover::Controller;
 use failover::forecast::ClusterSnapshot;
@@ -25,6 +25,7 @@ use tokio::sync::{Notify, watch};
 
 use super::clock;
 use super::failing_proxies::FailingProxies;
+use super::job_progress::JobProgress;
 use super::periodic::PeriodicSchedule;
 
 /// The main loop counts as stalled if it has not run for this long.
@@ -95,7 +96,9 @@ pub struct SharedSnapshot {
     pub(crate) failing_proxies: FailingProxies,
     /// The result of the last periodic checks, for the next report.
     pub(crate) checkup: Mutex<Option<Box<Checkup>>>,
-    /// What those checks have read of this host's certificates.
+    pub(crate) jobs: JobProgress,
+    pub(crate) notified: Mutex<Option<Box<Notified>>>,
+    /// What the periodic checks have read of this host's certificates.
     pub(crate) expiries: Mutex<Vec<FileExpiry>>,
     /// Why the API does not use one of its files.
     pub(crate) api_file_problem: Mutex<Option<String>>,
@@ -198,12 +201,7 @@ impl SharedSnapshot {
         let member_proxies = self
             .proxy_statuses_of(|who| matches!(who, Principal::Node(_)))
             .into_iter()
-            .map(|ProxyStatus { name, listens, listens_read, pins, .. }| MemberProxy {
-                name,
-                listens,
-                listens_read,
-                pins,
-            })
+            .map(MemberProxy::from)
             .collect();
         let mut status = Status { proxies: self.proxy_statuses(), member_proxies, ..snapshot.status() };
         status.problems.extend(assess::proxy_warnings(&status.proxies, SUBSCRIBERS_MAX, clock::unix_ms()));

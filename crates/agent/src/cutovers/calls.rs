@@ -3,20 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::{ClusterState, CodedError, CommandRefusal, NodeId};
+use cluster::{CodedError, CommandRefusal, NodeId};
 use futures_util::future::join_all;
 use itertools::Itertools;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
+use super::plan;
 use super::service::CutoverService;
-use super::{jobs, plan};
 use crate::rpc::{
     CallResult, CutoverCall, PeerCall, SLOW_CALL_LIMIT, UpgradeCall, call_other_member, to_answer,
 };
 
-/// The timeout for asking a member for its progress. It is short, because progress is optional.
-const PROGRESS_LIMIT: Duration = Duration::from_millis(250);
 /// How long a call waits for the removal of old files, which grows with the database.
 const REMOVAL_WAIT: Duration = Duration::from_secs(50);
 const STILL_REMOVING: &str = "the old files are still being removed";
@@ -28,7 +26,8 @@ pub(crate) async fn answer(service: Arc<CutoverService>, call: CutoverCall) -> C
     let answering = async move {
         let tidies = removes || matches!(call, CutoverCall::Upgrade(UpgradeCall::UpdateExtension { .. }));
         let answer = match call {
-            CutoverCall::Progress => to_answer(service.progress.lock().clone()),
+            // Release 0.2.0 asks for this. Later ones read it from the reports.
+            CutoverCall::Progress => to_answer(service.context.shared.jobs.cutover.lock().clone()),
             CutoverCall::RemoveOld { up_to } => {
                 let was_removing = service.removal.try_lock().is_err();
                 let _alone = service.removal.lock().await;
@@ -62,16 +61,6 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     let late = |_| format!("the request timed out after {limit:?}, and may still be running");
     let value = timeout(limit, answer(service.clone(), call)).await.map_err(late)??;
     serde_json::from_value(value).map_err(|why| why.to_string())
-}
-
-/// Asks the members that have a job what they are doing.
-pub(crate) async fn progress(service: &Arc<CutoverService>, state: &ClusterState) -> Option<String> {
-    let busy: Vec<NodeId> = state.members.keys().filter(|node| jobs::is_busy(state, node)).cloned().collect();
-    let asked = busy.into_iter().map(|node| async move {
-        let doing: String = ask(service, &node, CutoverCall::Progress, PROGRESS_LIMIT).await.ok()?;
-        Some(format!("{node}: {doing}"))
-    });
-    Some(join_all(asked).await.into_iter().flatten().join("; ")).filter(|all| !all.is_empty())
 }
 
 /// Removes the data directories of earlier epochs. Returns the members that had one.

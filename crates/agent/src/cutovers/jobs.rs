@@ -87,16 +87,11 @@ pub(crate) async fn run(service: Arc<CutoverService>) {
             store_runs = superseded => store_runs,
             never = working => never,
         };
-        *service.progress.lock() = None;
+        *service.context.shared.jobs.cutover.lock() = None;
         if !store_runs {
             return;
         }
     }
-}
-
-/// Whether `node` has a job that reports its progress.
-pub(super) fn is_busy(state: &ClusterState, node: &NodeId) -> bool {
-    matches!(Job::of(state, node), Job::Prepare { .. } | Job::Finish { .. })
 }
 
 async fn perform(service: &CutoverService, job: &Job) {

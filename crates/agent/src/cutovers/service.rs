@@ -24,8 +24,6 @@ pub(crate) struct CutoverService {
     pub(super) context: Arc<AgentContext>,
     pub(super) backups: Arc<BackupService>,
     pub(super) upgrades: UpgradeService,
-    /// What this member's job is doing.
-    pub(super) progress: Mutex<Option<String>>,
     /// How far the undo of the restore with this ID has been verified.
     pub(super) undo: Mutex<(u64, UndoCheck)>,
     /// Notified when a command has removed old files or updated an extension.
@@ -41,7 +39,6 @@ impl CutoverService {
             context,
             backups,
             upgrades,
-            progress: Mutex::default(),
             undo: Mutex::default(),
             tidied: Notify::new(),
             removal: tokio::sync::Mutex::default(),
@@ -54,7 +51,7 @@ impl CutoverService {
     }
 
     pub(super) fn show(&self, doing: String) {
-        *self.progress.lock() = Some(doing);
+        *self.context.shared.jobs.cutover.lock() = Some(doing);
     }
 
     /// Repeats `update` until the store accepts or refuses it, or the job is abandoned.

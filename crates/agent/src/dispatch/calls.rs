@@ -186,7 +186,7 @@ impl Dispatcher {
     async fn validate_settings(&self, settings: &Settings) -> CallResult {
         if let Some(why) = self.proxy_objection(settings).await? {
             let refused = vec![format!("TAN0630: invalid proxy settings: {why}")];
-            return to_answer(Validation { refused, restart: Vec::new() });
+            return to_answer(Validation { refused, ..Validation::default() });
         }
         let (local, mut asked) = (self.context.local.clone(), self.context.local.pg.config());
         asked.set_parameters(settings);

@@ -31,6 +31,8 @@ pub(crate) struct SettingsValidation {
     pub restart: BTreeMap<String, (String, String)>,
     /// The members that did not answer, with the error.
     pub unasked: BTreeMap<NodeId, String>,
+    /// A sentence for each changed parameter that ALTER SYSTEM overrides on a member.
+    pub overrides: Vec<String>,
     pub answered: usize,
 }
 
@@ -83,6 +85,9 @@ impl SettingsValidation {
         self.answered += 1;
         for why in said.refused {
             self.refused.entry(why.into()).or_default().push(node.clone());
+        }
+        for name in said.overridden {
+            self.overrides.push(format!("On {node}, postgresql.auto.conf overrides {name}. Remove it there, as with ALTER SYSTEM RESET, and run 'tanist reload'."));
         }
         for waits in said.restart {
             self.restart.entry(waits.name).or_insert((waits.from, waits.to));

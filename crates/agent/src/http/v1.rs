@@ -4,6 +4,7 @@
 //! returns the declared response, in a [`Reply`] if it sets headers. Any other signature does not compile.
 
 mod backups;
+mod bundle;
 mod certificates;
 mod clients;
 mod diagnostics;
@@ -12,6 +13,7 @@ pub(crate) mod events;
 mod join_tokens;
 pub(crate) mod members;
 mod new_store;
+mod notifications;
 mod operation_list;
 pub(crate) mod operations;
 pub(crate) mod rds;
@@ -38,9 +40,10 @@ use axum::http::request::Parts;
 use axum::routing::{MethodFilter, MethodRouter, on};
 
 use self::{
-    backups::*, certificates::*, clients::*, diagnostics::*, drill::*, events::*, join_tokens::*, members::*,
-    new_store::*, operation_list::*, operations::*, rds::*, restore::*, secrets::*, session::*, settings::*,
-    site::*, stats::*, status::*, switchover::*, tags::*, tokens::*, upgrade::*,
+    backups::*, bundle::*, certificates::*, clients::*, diagnostics::*, drill::*, events::*, join_tokens::*,
+    members::*, new_store::*, notifications::*, operation_list::*, operations::*, rds::*, restore::*,
+    secrets::*, session::*, settings::*, site::*, stats::*, status::*, switchover::*, tags::*, tokens::*,
+    upgrade::*,
 };
 use super::ApiState;
 use super::reply::{HttpResult, Reply, Request};

@@ -464,6 +464,13 @@ fn report() -> Report {
         leading: Some(LeaderReport { term, end, standbys: vec![standby], ..LeaderReport::default() }),
         progress: Some(Progress { what: "clone".into(), percent: Some(40), detail: "4 of 10 GB".into() }),
         known_history: prefix,
+        jobs: vec![Progress { what: "backup".into(), percent: Some(7), detail: "copying files".into() }],
+        notified: Some(Box::new(cluster::report::Notified {
+            sequence: 2,
+            open: [("TAN0612".into(), "n2".into())].into(),
+            revision: 8,
+            yields: true,
+        })),
         abbreviation: abbreviation.map(Box::new),
         ..Report::first(id("n1"))
     }

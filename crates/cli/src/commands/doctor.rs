@@ -3,13 +3,17 @@
 //!
 //! The checks themselves are in the `doctor` crate.
 
+mod bundle;
+mod report;
+
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
 use api::diagnostics::SkippedCheck;
 use api::{Client, ClientError, endpoints};
-use doctor::{ClusterFacts, Diagnosis, Finding, HostFacts, Severity};
+use doctor::{ClusterFacts, HostFacts};
 use tokio::task::JoinSet;
 
 use crate::globals::Globals;
@@ -31,6 +35,13 @@ pub struct Args {
     /// Ignore findings with these codes, separated by commas.
     #[arg(long, value_delimiter = ',', value_name = "CODE", value_parser = code)]
     except: Vec<String>,
+    /// Write the status, history, settings, versions and logs of all members to this new archive, without secrets
+    /// [default: tanist-bundle.tar.gz].
+    #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "tanist-bundle.tar.gz")]
+    bundle: Option<PathBuf>,
+    /// Add PostgreSQL's logs to the bundle. They can contain your data.
+    #[arg(long, requires = "bundle")]
+    server_logs: bool,
 }
 
 fn code(text: &str) -> Result<String, String> {
@@ -42,8 +53,15 @@ fn code(text: &str) -> Result<String, String> {
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
-    let diagnosis = doctor::examine(&gather(client).await?).except(&args.except);
-    output::print(&if globals.json { serde_json::to_string(&diagnosis)? } else { render(&diagnosis) });
+    let facts = gather(client).await;
+    let examine = |facts: &ClusterFacts| doctor::examine(facts).except(&args.except);
+    if let Some(path) = &args.bundle {
+        return bundle::write(path, args.server_logs, facts.map(|facts| examine(&facts)), globals).await;
+    }
+    let facts = facts?;
+    let diagnosis = examine(&facts);
+    let members: Vec<&str> = facts.status.members.iter().map(|member| member.name.as_str()).collect();
+    output::finish(globals.json, &diagnosis, &report::render(&diagnosis, &members))?;
     Ok(if diagnosis.hurts { ExitCode::from(EXIT_RISK) } else { ExitCode::SUCCESS })
 }
 
@@ -121,40 +139,4 @@ fn reason(why: &ClientError) -> String {
         ClientError::Address(_) | ClientError::Tls { .. } => why.to_string(),
         ClientError::InvalidResponse { why, .. } => format!("its agent sent an invalid response: {why}"),
     }
-}
-
-fn render(diagnosis: &Diagnosis) -> String {
-    let risks = diagnosis.findings.iter().filter(|f| f.level != Severity::Info).count();
-    let found = match risks {
-        0 => "No risks found".to_string(),
-        1 => "1 risk found".to_string(),
-        n => format!("{n} risks found"),
-    };
-    let leader = diagnosis.leader.as_ref().map_or("no primary".to_string(), |l| format!("primary {l}"));
-    let mut out = vec![format!("{found} for the next failover of {} ({leader}).", diagnosis.cluster)];
-    out.extend(diagnosis.findings.iter().map(finding));
-    out.push(format!("\nPassed: {}.", diagnosis.well.join("; ")));
-    if !diagnosis.excepted.is_empty() {
-        out.push(format!("Ignored (--except): {}.", diagnosis.excepted.join(", ")));
-    }
-    out.push("Not checked:".to_string());
-    out.extend(diagnosis.unchecked.iter().map(|u| format!("  {}: {}", u.what, u.why)));
-    out.join("\n")
-}
-
-fn finding(f: &Finding) -> String {
-    let level = match f.level {
-        Severity::Critical => "CRITICAL",
-        Severity::Warning => "WARNING",
-        Severity::Info => "INFO",
-    };
-    let mut out = format!("\n{level} {}: {}.", f.code, f.what);
-    if !f.then.is_empty() {
-        out += &format!("\n  Impact: {}", f.then);
-    }
-    out += &format!("\n  Fix:    {}.", f.fix);
-    if let (Some(on), Some(command)) = (&f.on, &f.command) {
-        out += &format!(" Run on {on}, as root or the user that runs PostgreSQL:\n    {command}");
-    }
-    out
 }

@@ -28,6 +28,7 @@ mod logs;
 mod maintenance;
 mod man;
 mod member;
+mod notify;
 mod operation;
 mod pause;
 mod playground;
@@ -129,6 +130,8 @@ commands! {
     Status => status in block_on,
     /// Check for problems that would affect the next failover.
     Doctor => doctor in block_on,
+    /// Send a test notification from every member.
+    Notify => notify in block_on,
     /// Show cluster events and their causes.
     History => history in block_on,
     /// Show the logs of this host's agent and PostgreSQL.

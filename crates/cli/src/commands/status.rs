@@ -28,7 +28,10 @@ fn render(s: &Status, clock: &Clock, width: usize) -> String {
     if let Some(waiting) = &s.waiting {
         add(&format!("This agent is waiting {waiting}."));
     }
-    if let Some(to) = s.switchover.as_ref().filter(|_| s.plans.iter().all(|p| p.id.is_some())) {
+    // An agent of an earlier release lists no operations.
+    if let Some(to) =
+        s.switchover.as_ref().filter(|_| s.operations.is_empty() && s.plans.iter().all(|p| p.id.is_some()))
+    {
         let to = if to == ANY_STANDBY { "the best standby" } else { to.as_str() };
         add(&format!("A switchover to {to} is in progress."));
     }

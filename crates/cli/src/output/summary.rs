@@ -1,11 +1,12 @@
 //! Sentences that summarize a status, shared by `status` and `top`.
 
 use api::Status;
-use api::operations::PlanStatus;
+use api::operations::{PlanStatus, RunningOperation};
 use api::proxies::{MemberProxy, ProxyStatus};
 use api::requests::Problem;
 use api::standby::SourceStatus;
 use api::status::MemberStatus;
+use cluster::operation::OperationKind;
 
 use crate::output::{Clock, sentence};
 
@@ -119,7 +120,14 @@ pub fn operations(s: &Status, clock: &Clock) -> Vec<String> {
         format!("Scheduled for {} {}: {}.", clock.date_time(p.at_ms), clock.zone(p.at_ms), p.what)
     };
     let work = s.remaining_work.iter().map(|task| format!("To do: {task}"));
-    restarts.into_iter().chain(s.plans.iter().map(plan)).chain(work).collect()
+    let running =
+        s.operations.iter().filter(|operation| operation.kind != OperationKind::Restart.to_string());
+    running.map(progress).chain(restarts).chain(s.plans.iter().map(plan)).chain(work).collect()
+}
+
+fn progress(operation: &RunningOperation) -> String {
+    let detail = operation.detail.as_ref().map_or(String::new(), |detail| format!(" ({detail})"));
+    format!("In progress: {}, {}{detail}.", operation.kind, operation.step)
 }
 
 /// A member's role for display. The API calls the primary `leader`.

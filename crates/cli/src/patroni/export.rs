@@ -54,6 +54,7 @@ pub fn render(config: &HostConfig, member: &MemberStatus, settings: &Settings, e
         (config.proxy.is_some(), "[proxy]: Patroni has no equivalent"),
         (settings.backup.is_enabled(), "[backup]: set archive_command and schedule pgBackRest yourself"),
         (config.virtual_ip.is_some(), "[virtual_ip]: Patroni has no equivalent"),
+        (config.notifications.is_some(), "notifications: Patroni has no equivalent"),
         (config.traces.is_some(), "traces: Patroni has no equivalent"),
         (
             !settings.member_parameters.is_empty(),

@@ -142,7 +142,7 @@ pub(super) fn settings(
         return Err(CommandRefusal::BadSettings(why));
     }
     if s.settings == *settings {
-        return Err(CommandRefusal::NothingToDo("these settings are already in force".into()));
+        return Err(CommandRefusal::NothingToDo("these settings are already stored".into()));
     }
     let what = s.settings.differences(settings);
     while s.old_settings.len() >= OLD_SETTINGS_MAX {

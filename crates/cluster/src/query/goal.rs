@@ -87,7 +87,7 @@ impl Goal<'_> {
                 (member(state, node)?.tags == *tags).then(|| format!("{node} already has these tags: {tags}"))
             }
             Self::Settings(settings) => {
-                when(state.settings == *settings, "these settings are already in force")
+                when(state.settings == *settings, "these settings are already stored")
             }
             Self::RdsPolicy(policy) => {
                 when(state.rds.as_ref()?.policy == *policy, "this policy is already in force")

@@ -15,7 +15,7 @@ pub struct Progress {
     pub step: Option<String>,
     pub outcome: Option<Outcome>,
     pub error: Option<String>,
-    /// The time of the history event or backup result that shows the outcome.
+    /// When the operation ended.
     pub at_ms: Option<u64>,
 }
 
@@ -131,7 +131,22 @@ impl ClusterState {
             | (SitePromotion, Reason::Standby(StandbyEvent::Promoted(_))) => Some((Outcome::Completed, None)),
             _ => None,
         };
-        self.history.iter().rev().find_map(|event| Some((outcome(&event.reason)?, event.at_ms)))
+        let (at, found) = self
+            .history
+            .iter()
+            .enumerate()
+            .rev()
+            .find_map(|(at, event)| Some((at, outcome(&event.reason)?)))?;
+        let event = &self.history[at];
+        let mut later = self.history.range(at..);
+        // A request shows the outcome, but the operation has ended at a later event.
+        let mut end = None;
+        if matches!(event.reason, Reason::SwitchoverAsked { .. }) {
+            end = later.find(|event| matches!(event.reason, Reason::Opened { .. }));
+        } else if matches!(event.reason, Reason::RestartAsked { .. }) {
+            end = later.rfind(|event| matches!(event.reason, Reason::Restarted(_)));
+        }
+        Some((found, end.unwrap_or(event).at_ms))
     }
 }
 

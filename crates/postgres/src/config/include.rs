@@ -60,6 +60,13 @@ pub fn altered_value(dir: &NodeDir, name: &str) -> Result<Option<String>> {
     Ok(last_word_for(&durable::text_if_exists(&dir.conf("postgresql.auto.conf"))?, name).map(String::from))
 }
 
+/// Those of `names` that `postgresql.auto.conf` sets.
+pub fn altered_among<'a>(dir: &NodeDir, names: impl IntoIterator<Item = &'a String>) -> Result<Vec<String>> {
+    let text = durable::text_if_exists(&dir.conf("postgresql.auto.conf"))?;
+    let is_set = |name: &&String| text.lines().any(|line| name_in(line).eq_ignore_ascii_case(name));
+    Ok(names.into_iter().filter(is_set).cloned().collect())
+}
+
 fn last_word_for<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let line = text.lines().rfind(|line| name_in(line).eq_ignore_ascii_case(name))?;
     line.split([' ', '\t', '=', '\'', '#']).filter(|word| !word.is_empty()).nth(1)

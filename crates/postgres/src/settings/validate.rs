@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::blocking::off_loop;
 use crate::config::hba::AuthFileKind;
+use crate::config::include;
 use crate::config::{Archiving, ServerConfig, StandbyMinimums, hba};
 use crate::error::{Error, Result};
 use crate::programs::promotion;
@@ -31,6 +32,9 @@ pub struct Validation {
     pub refused: Vec<String>,
     /// The parameters that would take effect only after a restart.
     pub restart: Vec<PendingParameter>,
+    /// The changed parameters that ALTER SYSTEM overrides.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub overridden: Vec<String>,
 }
 
 /// A parameter that waits for a restart.
@@ -82,7 +86,8 @@ impl ConfigManager {
         let requested = |config: &ServerConfig| config.requested(self.pg.differences());
         let mut changed = changed(&requested(&now), &requested(&proposed));
         changed.extend((proposed.archiving != now.archiving).then(|| "archive_mode".to_string()));
-        let mut validation = Validation::default();
+        let overridden = include::altered_among(&self.pg.site.dir, &changed)?;
+        let mut validation = Validation { overridden, ..Validation::default() };
         let mut plain = BTreeMap::new();
         for name in &changed {
             match self.normalized_value(&proposed, name).await {

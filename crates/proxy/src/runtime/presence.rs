@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use api::certificates::FileExpiry;
-use api::proxies::{PinnedClients, ProxyStatus};
+use api::proxies::{PinnedClients, PoolStatus, ProxyStatus};
 use peers::Contents::{Authorities, Chain, RevocationLists};
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -28,6 +28,7 @@ const CHECKS_PER_FILE_READ: u32 = 50;
 /// The maximum number of groups of pinned clients in a report, which keeps it well below the 4 kB that agents
 /// accept.
 const GROUPS_MAX: usize = 6;
+const POOLS_MAX: usize = 8;
 /// A transaction is reported as long once it exceeds a switchover's default grace period.
 const LONG_TRANSACTION: Duration = Duration::from_millis(cluster::policy::GRACE_DEFAULT_MS);
 
@@ -98,7 +99,19 @@ async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {
         all.wait_ms = all.wait_ms.max(counts.longest_wait_ms);
         let held = holds(reactor, key.target, config.pool.lag_ms_max);
         *(if held { &mut all.held } else { &mut all.waiting }) += number(counts.waiting);
+        all.pools.push(PoolStatus {
+            user: printable(&key.user),
+            database: printable(&key.database),
+            on_primary: key.target == Target::Primary,
+            clients: number(counts.clients),
+            active: number(counts.active + counts.active_cancel),
+            waiting: number(counts.waiting),
+            servers: number(counts.servers()),
+        });
     }
+    all.pools.retain(|pool| pool.clients + pool.servers > 0);
+    all.pools.sort_by_key(|pool| std::cmp::Reverse((pool.waiting, pool.clients)));
+    all.pools.truncate(POOLS_MAX);
     let latencies = reactor
         .threads
         .call_all(|reactor| reactor.frontend.write_latency.borrow().shortest(Instant::now()))

@@ -7,7 +7,6 @@ use cluster::operation::{Operation, OperationChange, OperationKind, RestoredCopy
 
 use super::operations::cancel_restart;
 use super::switchover::cancel_switchover;
-use crate::cutovers::calls;
 use crate::http::ApiState;
 use crate::http::idempotent::unchanged;
 use crate::http::reply::{
@@ -17,13 +16,16 @@ use crate::http::reply::{
 pub(crate) async fn list_operations(api: ApiState, _: Request) -> HttpResult<OperationList> {
     require_membership(&api)?;
     let state = api.store.state();
-    let detail = calls::progress(&api.dispatcher.cutovers, &state).await;
+    let running = assess::running_operations(&state, &api.shared.aged().reports);
     let status = |kind: OperationKind| {
         let progress = state.progress(kind)?;
         Some(OperationStatus {
             kind,
             id: state.operations.get(&kind).map(|operation| operation.id),
-            detail: detail.clone().filter(|_| kind.is_cutover() && progress.step.is_some()),
+            detail: running
+                .iter()
+                .find(|one| one.kind == kind.to_string())
+                .and_then(|one| one.detail.clone()),
             step: progress.step,
             outcome: progress.outcome,
             error: progress.error,

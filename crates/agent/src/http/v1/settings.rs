@@ -268,7 +268,7 @@ fn outcome(
     let said = if dry_run {
         "dry run: the settings are valid on every reachable member".to_string()
     } else {
-        format!("the settings of revision {} are in force", after.settings_since)
+        format!("the settings of revision {} are stored", after.settings_since)
     };
     let unasked =
         validation.unasked.into_iter().map(|(node, why)| (node.to_string(), scrubbed(why, settings)));
@@ -277,7 +277,7 @@ fn outcome(
         changes: before.settings.differences(settings).iter().map(|l| redact::difference(l)).collect(),
         restart,
         proxy_restart: Vec::new(),
-        remarks: remarks(before, settings),
+        remarks: [validation.overrides, remarks(before, settings)].concat(),
         unasked: unasked.collect(),
         since: after.settings_since,
         dry_run,

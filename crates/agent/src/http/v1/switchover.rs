@@ -99,8 +99,11 @@ pub(super) fn require_room_for_backlog(api: &ApiState) -> HttpResult<()> {
 
 pub(crate) async fn cancel_switchover(api: ApiState, request: Request) -> CommandResult {
     let apply = async {
-        let state =
-            submit(&api, Change::CancelSwitchover { why: "requested by an operator".to_string() }).await?;
+        let state = submit(
+            &api,
+            Change::CancelSwitchover { why: cluster::state::Switchover::CANCELED_BY_OPERATOR.to_string() },
+        )
+        .await?;
         Ok(done(&state, "switchover canceled", false))
     };
     ensure(&api, &request.head, Goal::NoSwitchover, apply).await

@@ -150,6 +150,7 @@ impl HostLayout {
             token_file: tls("token"),
             allow_drills: false,
             traces: None,
+            notifications: None,
             hooks: Hooks::default(),
             log: host_config::LogSection::default(),
             replica: host_config::replica::ReplicaSection::default(),

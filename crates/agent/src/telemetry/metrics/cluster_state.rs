@@ -4,6 +4,7 @@
 use api::exposition::MetricsPage;
 use api::proxies::ProxyStatus;
 use api::status::{MemberStatus, Status};
+use cluster::operation::OperationKind;
 
 use super::{MetricsInput, seconds, states};
 use crate::base::snapshot::Snapshot;
@@ -19,6 +20,30 @@ pub(super) fn write(page: &mut MetricsPage, input: &MetricsInput<'_>, status: &S
     codes.iter().for_each(|code| page.value("problem", &[("code", code)], 1));
     proxies(page, input.proxies);
     expiries(page, input);
+    operations(page, status);
+}
+
+fn operations(page: &mut MetricsPage, status: &Status) {
+    page.family(
+        "operation_running",
+        "gauge",
+        "1 while an operation of this kind runs, such as `backup`; otherwise 0.",
+    );
+    for kind in OperationKind::ALL.map(|kind| kind.to_string()) {
+        let is_running = status.operations.iter().any(|operation| operation.kind == kind);
+        page.value("operation_running", &[("kind", &kind)], u8::from(is_running));
+    }
+    let name = "operation_progress_ratio";
+    page.family(
+        name,
+        "gauge",
+        "The completed part of the current step, by `kind`, while it can be measured.",
+    );
+    for operation in &status.operations {
+        if let Some(percent) = operation.percent {
+            page.value(name, &[("kind", &operation.kind)], f64::from(percent) / 100.0);
+        }
+    }
 }
 
 fn expiries(page: &mut MetricsPage, input: &MetricsInput<'_>) {

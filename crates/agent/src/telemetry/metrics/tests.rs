@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use api::node_stats::{DiskStats, ReplicationStats, ServerStats, SlotStats};
 use api::status::BackupSummary;
-use cluster::backup::{Details, Success};
+use cluster::backup::{Details, Run, Success};
 use cluster::command::{Kind, Member, MemberState, Trigger};
-use cluster::report::{ArchiveReport, LeaderReport, Report, StandbyProgress};
+use cluster::report::{ArchiveReport, LeaderReport, Progress, Report, StandbyProgress};
 use cluster::state::{HistoryEvent, Phase};
 use cluster::{ActiveRule, ClusterState, Lsn, MemberId, NodeId, Position, Reason, SyncRule, Term, Timeline};
 use itertools::Itertools;
@@ -72,6 +72,7 @@ fn state() -> ClusterState {
     };
     state.settings.backup.repository = "/backups".into();
     state.backups.backup.last_success = Some(success.clone());
+    state.backups.backup.run = Some(Run::default());
     state.backups.verify.last_success = Some(success);
     state
 }
@@ -92,7 +93,8 @@ fn snapshot() -> Snapshot {
     let archiving = Some(Box::new(ArchiveReport { last_ms: Some(1_000), ..ArchiveReport::default() }));
     let leading =
         LeaderReport { writable: true, end: Lsn(100), standbys, archiving, ..LeaderReport::default() };
-    let own = Report { leading: Some(leading), up_ms: 60_000, ..Report::first(id("n2")) };
+    let jobs = vec![Progress { what: "backup".into(), percent: Some(40), detail: String::new() }];
+    let own = Report { jobs, leading: Some(leading), up_ms: 60_000, ..Report::first(id("n2")) };
     let reports = [(own, 0), (Report::first(id("n3")), 40)].map(|(r, age)| (r.member.node.clone(), (r, age)));
     Snapshot { state: Arc::new(state()), reports: BTreeMap::from(reports), ..Snapshot::default() }
 }

@@ -164,7 +164,7 @@ mod tests {
             name: name.into(),
             listens: format!("{host}:{port}"),
             listens_read: Some(format!("{host}:{}", port + 1)),
-            pins: Vec::new(),
+            ..MemberProxy::default()
         };
         let standalone = |listens: &str| ProxyStatus { listens: listens.into(), ..ProxyStatus::default() };
         let states = [("a", "running"), ("b", "streaming"), ("c", "unreachable"), ("d", "streaming")];

@@ -18,6 +18,8 @@ pub const EXAMPLES: &[(&str, &str)] = &[
     ("Show a summary of recent events", "tanist history"),
     ("Show every event in detail", "tanist history --verbose"),
     ("Check the cluster, ignoring one known finding", "tanist doctor --except TAN0761"),
+    ("Collect a support bundle", "tanist doctor --bundle"),
+    ("Test the notifications", "tanist notify"),
     ("Print the dashboard once", "tanist top --once"),
     ("Show the end of both logs", "tanist logs"),
     ("Follow PostgreSQL's log", "tanist logs postgres --follow"),

@@ -1,0 +1,133 @@
+//! Removes the secrets that this host knows from text that leaves the cluster.
+//!
+//! Tanist logs no secret itself. This covers what it cannot control, such as the output of a hook, or PostgreSQL's
+//! report of a failed `archive_command`.
+
+use std::cmp::Reverse;
+use std::path::Path;
+use std::sync::Arc;
+
+use cluster::policy::is_proxy_sql;
+use cluster::{ClusterState, Settings, redact};
+use host_config::HostConfig;
+use serde_json::{Value, json};
+
+use crate::base::paths::server_dir;
+
+const HIDDEN: &str = "[hidden]";
+/// Shorter words would match ordinary text.
+const WORD_BYTES_MIN: usize = 6;
+const FILE_BYTES_MAX: u64 = 32 << 10;
+/// The parts of a host's configuration that have free text, such as commands.
+const FREE_TEXT: [&str; 6] =
+    ["/hooks", "/replica", "/first_start", "/restore", "/notifications/command", "/traces"];
+/// Those of them whose output reaches the log.
+const COMMANDS: [&str; 2] = ["/hooks", "/replica"];
+
+#[derive(Default)]
+pub(crate) struct Scrubber {
+    /// Longest first, so that no part of a secret remains.
+    words: Vec<String>,
+}
+
+impl Scrubber {
+    pub async fn load(config: &Arc<HostConfig>, state: &Arc<ClusterState>) -> Result<Self, String> {
+        let config = config.clone();
+        let state = state.clone();
+        tokio::task::spawn_blocking(move || Self::read(&config, &state)).await.map_err(|why| why.to_string())
+    }
+
+    pub fn text(&self, text: &str) -> String {
+        self.words.iter().fold(text.to_string(), |text, word| text.replace(word, HIDDEN))
+    }
+
+    /// Scrubs each string of `document`, and formats it.
+    pub fn json(&self, mut document: Value) -> String {
+        each_string("", &mut document, &mut |_, text| *text = self.text(text));
+        format!("{document:#}\n")
+    }
+
+    fn read(config: &HostConfig, state: &ClusterState) -> Self {
+        let mut scrubber = Self::default();
+        let mut host = json!(config);
+        scrubber.add_named_files(&mut host);
+        for pointer in COMMANDS {
+            if let Some(part) = host.pointer_mut(pointer) {
+                each_string("", part, &mut |_, text| scrubber.add_words(text));
+            }
+        }
+        let passwords = server_dir(config).ok().and_then(|dir| dir.secrets().read_dir().ok());
+        for entry in passwords.into_iter().flatten().flatten() {
+            scrubber.add_file(&entry.path());
+        }
+        for settings in state.old_settings.iter().map(|old| &old.settings).chain([&state.settings]) {
+            scrubber.add_settings(settings);
+        }
+        let is_name = |word: &str| {
+            word == "postgres"
+                || word == state.cluster
+                || state.members.keys().any(|node| node.as_str() == word)
+        };
+        scrubber.words.retain(|word| word.len() >= WORD_BYTES_MIN && !is_name(word));
+        scrubber.words.sort_by_cached_key(|word| (Reverse(word.len()), word.clone()));
+        scrubber.words.dedup();
+        scrubber
+    }
+
+    fn add_settings(&mut self, settings: &Settings) {
+        let parameters = settings.all_parameters().filter(|(name, _)| redact::is_secret_parameter(name));
+        for (_, value) in parameters.chain(settings.proxy.iter().filter(|(key, _)| is_proxy_sql(key))) {
+            self.add_words(value);
+        }
+        for rule in settings.hba.iter().filter(|rule| redact::is_secret_rule(rule)) {
+            self.add_words(rule.split_once('=').unwrap_or_default().1);
+        }
+        self.add_named_files(&mut json!(settings.backup));
+    }
+
+    /// By convention, the key of every file with a secret ends in `_file`.
+    fn add_named_files(&mut self, section: &mut Value) {
+        each_string("", section, &mut |key, path| {
+            if key.ends_with("_file") {
+                self.add_file(Path::new(path));
+            }
+        });
+    }
+
+    fn add_file(&mut self, path: &Path) {
+        let text = text_file::read_at_most(path, FILE_BYTES_MAX).unwrap_or_default();
+        for line in text.lines().map(str::trim) {
+            self.words.push(line.to_string());
+            if let Some((_, value)) = line.split_once('=').filter(|_| !line.starts_with('#')) {
+                self.add_words(value);
+            }
+        }
+    }
+
+    /// A command may be logged with its placeholders filled in, so each of its words counts.
+    fn add_words(&mut self, text: &str) {
+        self.words.push(text.trim().trim_matches(['\'', '"']).to_string());
+        self.words.extend(text.split(|c: char| c.is_whitespace() || "'\"=,;%".contains(c)).map(String::from));
+    }
+}
+
+/// A host's configuration without its free text.
+pub(crate) fn redacted_host(config: &HostConfig) -> Value {
+    let mut host = json!(config);
+    for pointer in FREE_TEXT {
+        if let Some(part) = host.pointer_mut(pointer) {
+            each_string("", part, &mut |_, text| *text = HIDDEN.to_string());
+        }
+    }
+    host
+}
+
+/// Calls `visit` with each string in `value`, and the key under which it stands.
+fn each_string(key: &str, value: &mut Value, visit: &mut dyn FnMut(&str, &mut String)) {
+    match value {
+        Value::String(text) => visit(key, text),
+        Value::Array(items) => items.iter_mut().for_each(|item| each_string(key, item, visit)),
+        Value::Object(fields) => fields.iter_mut().for_each(|(key, field)| each_string(key, field, visit)),
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}

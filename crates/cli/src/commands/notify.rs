@@ -1,0 +1,31 @@
+//! `notify`: has every member send a test notification, because any of them can become the sender.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use anyhow::Result;
+use api::endpoints;
+use itertools::Itertools as _;
+
+use crate::globals::Globals;
+use crate::output;
+
+#[derive(clap::Args)]
+pub struct Args {}
+
+pub async fn run(_: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = globals.client()?;
+    let mut sent = Vec::new();
+    let mut failed = BTreeMap::new();
+    // An RDS instance has no agent.
+    for member in client.current_status().await?.members.into_iter().filter(|member| !member.api.is_empty()) {
+        match client.only(client.url_of(&member.api)).call(endpoints::test_notification()).await {
+            Ok(_) => sent.push(member.name),
+            Err(why) => drop(failed.insert(member.name, why.to_string())),
+        }
+    }
+    let successes = sent.iter().map(|name| format!("{name}: sent a test notification"));
+    let text = successes.chain(failed.iter().map(|(name, why)| format!("{name}: {why}"))).join("\n");
+    output::finish(globals.json, &serde_json::json!({ "sent": sent, "failed": failed }), &text)?;
+    Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
