@@ -12,6 +12,7 @@ AGENT = Path(__file__).resolve().parents[2] / "crates/agent"
 # The second name has the maximum length, 40 characters.
 NAMES = ["pg-prod-eu-central-1a-db-node-01", "pg-prod-eu-central-1b-warehouse-node-002", "pg-prod-eu-central-1c-db-node-03"]
 OLD_PRIMARY, PRIMARY, OLDER_VERSION = NAMES
+NOTE = "zone eu-central-1a, priority 5, pending restart for max_connections, shared_buffers, shared_preload_libraries"
 HOUR_MS = 3_600_000
 FAILOVER_MS = int(time.time() // 60) * 60_000 - 9 * HOUR_MS
 Json = dict[str, object]
@@ -20,7 +21,7 @@ Json = dict[str, object]
 def status(address: str) -> Json:
     common = {"api": address, "standing": "voter", "lag_bytes": 0, "postgres": ""}
     primary: Json = {"role": "leader", "state": "running"}
-    standby: Json = {"role": "standby", "state": "streaming", "sync": True}
+    standby: Json = {"role": "standby", "state": "streaming", "sync": True, "note": NOTE}
     return {
         "cluster": "orders",
         "term": 2,
@@ -41,13 +42,25 @@ def backups() -> Json:
     return {"backups": {"last_backup_ms": FAILOVER_MS + 6 * HOUR_MS, "last_archived_ms": archived_ms, "last_verified_ms": None}}
 
 
+def applications() -> Json:
+    who = {"user": "<b>shop</b>", "database": "orders", "on_primary": True}
+    counts = {"clients": 40, "active": 20, "waiting": 12, "servers": 20}
+    pin = {**who, "clients": 2, "application": "report", "reason": "has a temporary table"}
+    proxy = {"name": "app1", "listens": "10.0.0.9:6432", "wait_ms": 300, "pinned": 2, **counts}
+    return {
+        "proxies": [{**proxy, "pools": [{**who, **counts}], "pins": [pin]}],
+        "member_proxies": [{"name": OLDER_VERSION, "listens": "10.0.0.3:6432"}],
+        "operations": [{"kind": "backup", "step": "running", "detail": "copying files, 40%"}],
+    }
+
+
 def events(older: bool) -> list[Json]:
     rows = [
         (-20 * HOUR_MS, 1, "opened", OLD_PRIMARY, "Cluster created"),
         (0, 2, "failure", OLD_PRIMARY, None),
         (900, 2, "opened", PRIMARY, f"Failover to {PRIMARY}"),
         (2000, 2, "rule", None, None),
-        *([] if older else [(6 * HOUR_MS, 2, "backup", None, "Backup completed")]),
+        *([] if older else [(6 * HOUR_MS, 2, "backup", None, "Backup completed" + ", with a warning" * 20 + " at the end")]),
     ]
     return [
         {"at_ms": FAILOVER_MS + ms, "term": term, "revision": n, "by": PRIMARY, "mark": mark, "node": node}
@@ -100,7 +113,7 @@ def mock_agent(older: bool) -> Iterator[str]:
         def stream(self) -> None:
             self.begin("text/event-stream")
             self.event("agent", {"node": OLD_PRIMARY, "at_ms": time.time() * 1000, "page": 1})
-            self.event("status", status(self.headers["Host"]) | ({} if older else backups()))
+            self.event("status", status(self.headers["Host"]) | ({} if older else backups() | applications()))
             self.event("history", events(older))
             while not stopped.wait(1):
                 self.event("drill", None)

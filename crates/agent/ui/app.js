@@ -5,7 +5,8 @@ import { follow, keys, nameActions, pause, switchover } from "./actions.js";
 import { drawAnswers } from "./answers.js";
 import { drawCharts, layCharts } from "./charts.js";
 import { by, say } from "./dom.js";
-import { drawLanes, drawProxies, layLanes } from "./lanes.js";
+import { drawLanes, layLanes } from "./lanes.js";
+import { drawProxies } from "./proxies.js";
 import { drawRibbon, layRibbon } from "./ribbon.js";
 import { keep, loadRecorded, recall, take } from "./samples.js";
 import { drawFacts } from "./servers.js";
@@ -96,7 +97,7 @@ function draw() {
   if (!state.status) return;
   say(by("cluster"), state.status.cluster);
   drawUpkeep(state.status);
-  drawProxies(state.status.proxies ?? []);
+  drawProxies(state.status);
   drawLanes(state.status, shade);
   drawRibbon(state.told, state.drills, now, state.blind ?? now(), shade);
   drawCharts(state.told, now, shade);

@@ -63,3 +63,26 @@ export function keyed(parent, items, key, make, update) {
     parent.kept.delete(id);
   }
 }
+
+const head = (names) => el("thead", {}, el("tr", {}, names.map((name) => el("th", { scope: "col" }, name))));
+export const table = (name, columns, rows) => el("div", { class: "wide", tabindex: 0, role: "region", "aria-label": name }, el("table", {}, el("caption", {}, name), head(columns), el("tbody", {}, rows)));
+
+// Shows `parts` in `parent`, and keeps the focus and the scroll position of each table.
+export function replaceTables(parent, parts) {
+  if (parent.textContent === parts.map((part) => part.textContent).join("")) return;
+  const controls = () => [...parent.querySelectorAll(".wide, summary")];
+  const before = controls().map((node) => [node.scrollLeft, node === document.activeElement]);
+  parent.replaceChildren(...parts);
+  for (const [i, node] of controls().slice(0, before.length).entries()) {
+    node.scrollLeft = before[i][0];
+    if (before[i][1]) node.focus({ preventScroll: true });
+  }
+}
+
+const unfolded = new Set();
+
+// Hides `content` behind `summary`. The reader's choice outlasts a redraw.
+export function fold(key, summary, content) {
+  const toggle = (event) => (event.target.open ? unfolded.add(key) : unfolded.delete(key));
+  return el("details", { open: unfolded.has(key), toggle }, el("summary", {}, summary), content);
+}

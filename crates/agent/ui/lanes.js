@@ -51,7 +51,6 @@ export function layLanes(redraw) {
 }
 
 function does(m, s) {
-  if (m.progress) return m.progress;
   if (m.role === "leader" && s.phase === "elected") return "being promoted";
   if (m.role === "leader" && m.state === "running") return s.writable ? "writable" : "not writable";
   if (m.role === "witness" && m.state === "running") return "voting";
@@ -68,12 +67,11 @@ function figures(m, s, now) {
   }
   if (m.role === "witness") return ["stores no data", "votes in elections"];
   const late = m.replay_lag_ms > 100 ? `, ${lasted(m.replay_lag_ms)}` : "";
-  const lag = AWAY.has(m.state) ? (m.trouble ?? "lag unknown") : behind(m) === null ? "lag unknown" : `${bytes(behind(m))}${late} behind`;
-  if (s.rds) return [lag, m.note];
-  const note = m.note ? `, ${m.note}` : "";
+  const lag = AWAY.has(m.state) || behind(m) === null ? "lag unknown" : `${bytes(behind(m))}${late} behind`;
+  if (s.rds) return [lag, ""];
   const named = AWAY.has(m.state) ? "listed as synchronous" : "synchronous";
   const part = m.sync ? named : m.standing === "voter" ? "asynchronous" : `membership: ${m.standing}`;
-  return [lag, (s.outlook.successor === m.name ? `${part}, failover candidate` : part) + note];
+  return [lag, s.outlook.successor === m.name ? `${part}, failover candidate` : part];
 }
 
 function drawText(s, now) {
@@ -90,6 +88,13 @@ function drawText(s, now) {
   // A newcomer is appended, and the marks beside the rows are drawn in the members' order.
   const rows = s.members.map((m) => list.kept.get(m.name));
   if (rows.some((li, i) => list.children[i] !== li)) list.append(...rows);
+}
+
+// A lane has a fixed height, so text of any length goes below the diagram.
+function drawNotes(s) {
+  const text = (m) => [m.progress, m.trouble, m.note].filter(Boolean).join("; ");
+  const make = (m) => el("li", {}, el("b", {}, m.name), " ", el("span"));
+  keyed(by("notes"), s.members.filter(text), (m) => m.name, make, (li, m) => say(li.lastChild, text(m)));
 }
 
 function target(m, width) {
@@ -178,22 +183,6 @@ function frame() {
   if (running) requestAnimationFrame(frame);
 }
 
-// Who is in front of it all, and how clients fare there.
-export function drawProxies(proxies) {
-  const make = (p) => el("li", {}, el("b", {}, `proxy ${p.name}`), " ", el("small", {}, p.listens), " ", el("span"));
-  keyed(by("proxies"), proxies, (p) => p.name + p.listens, make, (li, p) => {
-    const lasts = `for ${lasted(p.wait_ms)}`;
-    const parts = [
-      `${count(p.clients)} ${p.clients === 1 ? "client" : "clients"}`,
-      p.active && `${count(p.active)} active`,
-      p.held && `${count(p.held)} held ${lasts}`,
-      p.waiting && `${count(p.waiting)} waiting${p.held ? "" : ` ${lasts}`}`,
-    ];
-    say(li.lastChild, parts.filter(Boolean).join(", "));
-    set(li, "class", p.held ? "held" : "");
-  });
-}
-
 // Widens the first column for the longest name or, on a narrow screen, gives names a line of their own.
 function fitNames(s) {
   const lanes = by("lanes");
@@ -214,6 +203,7 @@ export function drawLanes(s, shade) {
   const height = s.members.length * (LANE + nameLine) + SCALE;
   set(field, "height", height);
   drawText(s, now);
+  drawNotes(s);
   drawScale(width, height);
   drawServers(s, width, shade);
   drawStreams(s, now);

@@ -1,7 +1,7 @@
 // What is worth knowing of each host, its slots, and the settings of the whole
 // cluster: one column a member, so that what differs stands side by side.
 
-import { by, el } from "./dom.js";
+import { by, el, fold, replaceTables, table } from "./dom.js";
 import { bytes, lasted, version } from "./words.js";
 
 const unknown = "–";
@@ -18,9 +18,6 @@ const ROWS = [
   ["Agent", (v) => `${bytes(v.agent.resident_bytes)}, up ${lasted(v.at_ms - v.agent.started_ms)}`],
 ];
 
-const head = (names) => el("thead", {}, el("tr", {}, names.map((name) => el("th", { scope: "col" }, name))));
-const table = (name, columns, rows) => el("div", { class: "wide", tabindex: 0, role: "region", "aria-label": name }, el("table", {}, el("caption", {}, name), head(columns), el("tbody", {}, rows)));
-
 function hosts(status, vitals) {
   const names = status.members.map((m) => m.name);
   const rows = ROWS.map(([name, write]) => {
@@ -33,13 +30,22 @@ function hosts(status, vitals) {
 function slots(vitals) {
   const all = Object.entries(vitals).flatMap(([node, v]) => (v.server?.slots ?? []).map((slot) => ({ node, ...slot })));
   if (all.length === 0) return null;
+  const isRoutine = (s) => s.name.startsWith("tanist_") && !["unreserved", "lost"].includes(s.wal_status);
+  const own = all.filter(isRoutine);
+  const others = all.filter((s) => !isRoutine(s));
+  const most = bytes(Math.max(0, ...own.map((s) => s.retained_bytes)));
+  const folded = own.length > 0 && fold("slots", `Tanist's slots: ${own.length}, retaining up to ${most}`, slotTable("Slots of members", own));
+  return el("div", { class: "slots" }, others.length > 0 && slotTable("Replication slots", others), folded);
+}
+
+function slotTable(name, all) {
   const rows = all.map((s) => {
     // Worth a word only where WAL that the slot needs is, or may soon be, gone.
     const status = ["", "reserved", "extended"].includes(s.wal_status) ? "" : `, ${s.wal_status}`;
     const use = `${s.kind}, ${s.active ? "active" : "inactive"}`;
     return el("tr", {}, [s.node, s.name, use, bytes(s.retained_bytes) + status].map((text) => el("td", {}, text)));
   });
-  return table("Replication slots", ["Member", "Slot", "State", "Retained WAL"], rows);
+  return table(name, ["Member", "Slot", "State", "Retained WAL"], rows);
 }
 
 function settings(s) {
@@ -70,14 +76,8 @@ function listed(pairs) {
   return table("Cluster settings", ["", ""], rows);
 }
 
-let shown = "";
-
 export function drawFacts(state) {
   if (!state.status) return;
   const all = state.status.rds ? [policy(state.status.rds)] : [hosts(state.status, state.vitals), slots(state.vitals), settings(state.settings)].filter(Boolean);
-  // Replaced only if some word differs, and not under the reader's hands.
-  const words = all.map((part) => part.textContent).join("\n");
-  if (words === shown || by("facts").contains(document.activeElement)) return;
-  shown = words;
-  by("facts").replaceChildren(...all);
+  replaceTables(by("facts"), all);
 }

@@ -1,11 +1,13 @@
 // What happened, and why: one chapter a term, the newest first, in the words of
 // the cluster's own history.
 
-import { by, el, unbroken } from "./dom.js";
+import { by, el, fold, unbroken } from "./dom.js";
 import { exact, moment, seconds, sentence } from "./words.js";
 
 const BEGINS = new Set(["switchover", "failure", "forced"]);
 const CHAPTERS = 12;
+// A longer entry is folded after about half as many characters.
+const ENTRY_MAX = 240;
 
 // Whether every event is listed, or only those with a summary.
 let verbose = false;
@@ -34,7 +36,14 @@ function line(entry, chapter, now) {
   const opening = BEGINS.has(chapter.how) && entry.at_ms <= (chapter.opened ?? now);
   const when = opening ? `+${seconds(entry.at_ms - chapter.lost)}` : moment(entry.at_ms, now);
   const grave = entry.mark === "loss" ? "grave" : null;
-  return el("li", { id: eventId(entry), class: grave }, el("time", { title: exact(entry.at_ms) }, when), el("span", {}, unbroken(sentence(verbose ? entry.what : (entry.summary ?? entry.what)))));
+  return el("li", { id: eventId(entry), class: grave }, el("time", { title: exact(entry.at_ms) }, when), description(entry));
+}
+
+function description(entry) {
+  const text = sentence(verbose ? entry.what : (entry.summary ?? entry.what));
+  const cut = text.lastIndexOf(" ", ENTRY_MAX / 2);
+  if (text.length <= ENTRY_MAX || cut < 0) return el("span", {}, unbroken(text));
+  return fold(eventId(entry), unbroken(text.slice(0, cut)), unbroken(text.slice(cut)));
 }
 
 function title(chapter) {

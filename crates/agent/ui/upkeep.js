@@ -69,7 +69,8 @@ function foreseen(member, said) {
 export function drawUpkeep(status) {
   const restarts = status.restarts?.length ? [`Pending restarts: ${status.restarts.join(", ")}.`] : [];
   const plans = (status.plans ?? []).map((p) => `Scheduled for ${exact(p.at_ms).split(".")[0]}: ${p.what}.`);
-  const lines = restarts.concat(plans);
+  const running = (status.operations ?? []).map((o) => `In progress: ${o.kind}, ${o.step}${o.detail ? ` (${o.detail})` : ""}.`);
+  const lines = running.concat(restarts, plans);
   const list = by("operations");
   set(list, "data-lines", lines.length);
   if (list.kept_words === lines.join("\n")) return;

@@ -35,6 +35,7 @@ const FILES: &[Asset] = &[
     file!("charts.js", SCRIPT),
     file!("dom.js", SCRIPT),
     file!("lanes.js", SCRIPT),
+    file!("proxies.js", SCRIPT),
     file!("ribbon.js", SCRIPT),
     file!("samples.js", SCRIPT),
     file!("servers.js", SCRIPT),
