@@ -8,7 +8,7 @@ use crate::pgbackrest::Pgbackrest;
 use crate::process::REQUEST_LIMIT;
 
 /// The first version of pgBackRest without the command `repo-put`.
-const LACKS_PUT_SINCE: (u32, u32) = (2, 60);
+pub(crate) const LACKS_PUT_SINCE: (u32, u32) = (2, 60);
 
 impl Pgbackrest {
     /// Also completes a creation that was interrupted, which pgBackRest takes for a corrupt repository.
@@ -47,7 +47,7 @@ impl Pgbackrest {
     }
 
     /// Copies a local file into the repository, without encrypting it.
-    async fn upload_raw(&self, from: &Path, to: &str) -> Result<()> {
+    pub(crate) async fn upload_raw(&self, from: &Path, to: &str) -> Result<()> {
         const PUT: &str = r#""$@" repo-put --raw "$to" <"$from""#;
         const COPY: &str =
             r#"new=$to.pgbackrest.tmp; install -D -m 640 "$from" "$new"; sync "$new"; mv "$new" "$to""#;

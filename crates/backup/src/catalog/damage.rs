@@ -8,6 +8,7 @@ use os::durable;
 use crate::error::{Error, Result, reports_damage};
 use crate::pgbackrest::Pgbackrest;
 use crate::process::TRANSFER_LIMIT;
+use crate::stanza::LACKS_PUT_SINCE;
 
 const FILE: &str = "tanist-verified.json";
 
@@ -25,6 +26,10 @@ impl Pgbackrest {
             &serde_json::to_vec(damage).expect("it has only plain values"),
             self.run_as,
         )?;
+        if self.version().await? < LACKS_PUT_SINCE {
+            // Release 0.2.0 can read the file only if it is not encrypted.
+            return self.upload_raw(&local, &format!("{}/{FILE}", self.archive().await?)).await;
+        }
         // The archive takes any file that is not named like a segment. Without `pg1-path`, no database is needed.
         let push = ["archive-push", "--no-archive-async", "--reset-pg1-path", &local.to_string_lossy()];
         self.request(&push, TRANSFER_LIMIT).await.map(drop)
@@ -48,7 +53,7 @@ impl Pgbackrest {
         const GET: &str = r#""$@" repo-get --raw --ignore-missing "$file" || [ $? = 1 ]"#;
         let file = format!("{archive}/{FILE}");
         let mut text = self.script(GET, &[("file", &file)]).await?;
-        // Release 0.2.0 did not encrypt this file.
+        // `archive-push` has encrypted it.
         if !text.is_empty() && !text.starts_with('{') {
             match self.request(&["repo-get", &file], TRANSFER_LIMIT).await {
                 Err(Error::Repository(why)) if reports_damage(&why) => {}
