@@ -92,7 +92,8 @@ impl FailoverSlots {
         }
         let copies = sql.column("list its logical slots", COPIES).await?;
         *self.unsynced.lock() = originals.iter().filter(|name| !copies.contains(name)).cloned().collect();
-        if self.pg.differences().decodes_on_demand && !originals.is_empty() {
+        // A delayed standby is never promoted, and would hold back VACUUM for the length of its delay.
+        if self.pg.differences().decodes_on_demand && !originals.is_empty() && self.pg.config().delay_s == 0 {
             self.sync_on_demand(true).await?;
         }
         Ok(())
