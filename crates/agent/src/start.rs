@@ -272,7 +272,10 @@ fn wal_witness(config: &HostConfig, identity: &Identity, secrets: &Keyring) -> O
 }
 
 fn local_server(config: &HostConfig, guard: Guard, secrets: &Keyring) -> Result<LocalServer, StartError> {
-    crate::base::environment::load(config)?;
+    // Without an agent, the guard would stop a running server. The checkup reports the file, and tries again.
+    if let Err(why) = crate::base::environment::load(config) {
+        tracing::error!(%why, "TAN0679: continuing without postgres.environment_file");
+    }
     let (bin_dir, port, listen) = match &config.postgres {
         Some(p) => (p.bin_dir.clone(), p.port, p.listen.clone()),
         None => (PathBuf::new(), 0, Vec::new()),

@@ -51,6 +51,9 @@ fn parse(text: &str) -> Result<Variables, String> {
 }
 
 fn assignment(line: &str) -> Result<(&str, String), &'static str> {
+    if line.starts_with("export ") {
+        return Err("remove 'export'; this file is not a shell script");
+    }
     let (name, value) = line.split_once('=').ok_or("expected NAME = 'value'")?;
     let value =
         unquote(value.trim()).ok_or("enclose the value in single quotes, and double each quote in it")?;

@@ -16,9 +16,9 @@ use postgres::{LocalServer, diagnostics};
 use tokio::task::block_in_place;
 
 use super::initial_keys::InitialKeys;
-use crate::base::clock;
 use crate::base::periodic::ROUND;
 use crate::base::snapshot::{SharedSnapshot, Snapshot};
+use crate::base::{clock, environment};
 use crate::security::{expiries, server_tls};
 
 const INTERVAL: Duration = Duration::from_secs(6);
@@ -64,6 +64,13 @@ pub async fn run(config: HostConfig, local: Arc<LocalServer>, shared: Arc<Shared
 
 /// A revocation or a new certificate has no effect while its file is refused.
 fn unusable_file(config: &HostConfig, shared: &SharedSnapshot) -> Option<ReportedProblem> {
+    if environment::load(config).is_err() {
+        return Some(ReportedProblem {
+            code: "TAN0679".into(),
+            what: format!("{} cannot use its postgres.environment_file", config.name),
+            advice: "Correct the file; 'tanist run --check' on that host shows the error".into(),
+        });
+    }
     let why = server_tls::problem(config).or_else(|| shared.api_file_problem.lock().clone())?;
     Some(ReportedProblem {
         code: "TAN0679".into(),

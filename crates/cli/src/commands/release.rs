@@ -60,6 +60,12 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     if release.server.as_ref().is_some_and(UnmanagedServer::stops_archiving) {
         plan.push("PostgreSQL will run without WAL archiving or backups. Existing backups are kept.".into());
     }
+    if let Some(file) = release.server.as_ref().and_then(UnmanagedServer::environment_file) {
+        plan.push(format!(
+            "Copy the variables in {} to PostgreSQL's service, if it lacks them.",
+            file.display()
+        ));
+    }
     globals.print_text(&plan.join("\n"));
     if !args.dry_run {
         globals.confirm("Tanist will stop managing this host")?;

@@ -174,6 +174,12 @@ impl UnmanagedServer {
         self.facts.settings.get("archive_command").is_some_and(|command| is_managed_command(command))
     }
 
+    /// The file of variables that the server no longer gets once something else starts it.
+    #[must_use]
+    pub fn environment_file(&self) -> Option<&Path> {
+        self.server.environment_file.as_deref()
+    }
+
     /// The systemd unit that starts the server at boot, if there is one.
     #[must_use]
     pub fn unit(&self) -> Option<String> {
