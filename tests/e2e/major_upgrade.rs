@@ -131,10 +131,8 @@ async fn upgrade_and_check(cluster: &TestCluster, new: &Path) {
     stdout(&mut upgrade(cluster, new));
     stock.check(cluster, new, None).await;
     let history = crate::harness::tanist(cluster, &["history", "--verbose"]);
-    assert!(
-        history.lines().any(|line| line.contains("upgrade started") && line.contains("token from")),
-        "{history}"
-    );
+    let requester = history.lines().skip_while(|line| !line.contains("upgrade started")).nth(1);
+    assert!(requester.is_some_and(|line| line.contains("token from")), "{history}");
 }
 
 /// Only the upgrade may hold clients for longer than their usual timeout.

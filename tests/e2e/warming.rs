@@ -7,9 +7,11 @@ use playground::layout::{ClusterOptions, PlannedNode};
 
 use crate::harness::{TestCluster, end_without_client_errors, local_sql, run_test, tanist, wait_until};
 
-/// A restart empties the shared buffers, into which replay has loaded these tables.
+/// A restart empties the shared buffers, into which replay has loaded these tables. `CREATE TABLE AS` can add empty
+/// pages that only the primary has.
 const TABLES: &str = "CREATE EXTENSION pg_buffercache;
-    CREATE TABLE \"hot table\" AS SELECT n, repeat('x', 200) AS note FROM generate_series(1, 40000) n;
+    CREATE TABLE \"hot table\" (n int, note text);
+    INSERT INTO \"hot table\" SELECT n, repeat('x', 200) FROM generate_series(1, 40000) n;
     CREATE TABLE unread AS TABLE \"hot table\"";
 /// Without this language, the primary cannot call the library of `pg_buffercache`.
 const HIDE_MODULE: &str = "ALTER LANGUAGE c RENAME TO hidden";

@@ -193,6 +193,7 @@ impl CauseSearch {
         self.follows_cause = match prefix.rsplit(|c: char| !c.is_ascii_uppercase()).next()? {
             "FATAL" | "PANIC" => true,
             // The message about an invalid authentication rule may quote a password, unlike its context.
+            "LOG" if message == r#"invalid authentication method "radius""# => true,
             "LOG" => message.contains("parameter \"") || message.contains("configuration file"),
             "CONTEXT" => message.starts_with("line "),
             "DETAIL" => self.follows_cause,

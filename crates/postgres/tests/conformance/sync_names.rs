@@ -205,7 +205,7 @@ fn placeholder_name_blocks_the_first_commit_after_promotion() {
 }
 
 /// Lowering the synchronous quorum releases no commit until the next standby reply. Writing a WAL record
-/// provokes one.
+/// provokes one. From PostgreSQL 19, the reload suffices.
 #[test]
 fn relaxed_rule_releases_commits_only_at_the_next_reply() {
     let harness = Harness::new();
@@ -219,8 +219,10 @@ fn relaxed_rule_releases_commits_only_at_the_next_reply() {
     let read = "select flush_lsn from pg_stat_replication where application_name = 'b'";
     wait_until("the reply to be read", || observer.sql(read).parse().ok() == Some(end));
     set(&primary, NAMES, "ANY 1 (b)");
-    wait_until_proven_stable("all that it waits for is there, and it waits", || !waiting.is_finished());
-    b.acknowledge(end);
+    if primary.major() < 19 {
+        wait_until_proven_stable("all that it waits for is there, and it waits", || !waiting.is_finished());
+        b.acknowledge(end);
+    }
     waiting.outcome().unwrap();
 }
 
