@@ -90,6 +90,7 @@ async fn configure(cluster: &TestCluster, receiver: &Receiver) {
         for (section, key, value) in [
             ("notifications", "webhook_url_file", json!(webhook)),
             ("notifications", "ping_url_file", json!(ping)),
+            ("notifications", "ping_interval_s", json!(5)),
             ("postgres", "environment_file", json!(variables)),
             ("hooks", "on_role_change", hook),
         ] {
@@ -104,7 +105,7 @@ async fn configure(cluster: &TestCluster, receiver: &Receiver) {
         cluster.whole().await;
     }
     wait_until(|| try_tanist(cluster, &["notify"]).is_ok(), "a test message from every member").await;
-    receiver.entries.lock().unwrap().retain(|entry| entry["kind"] == "ping");
+    receiver.entries.lock().unwrap().clear();
 }
 
 #[test]
@@ -136,8 +137,22 @@ fn killed_primary_and_lost_majority_are_reported_although_the_sender_dies() {
         cluster.whole().await;
         receiver.wait_until("resolved", "TAN0649", began).await;
         receiver.wait_until("resolved", "n1", began).await;
+        unusable_environment_is_reported_and_stops_nothing(&cluster).await;
         cluster.end().await;
     });
+}
+
+async fn unusable_environment_is_reported_and_stops_nothing(cluster: &TestCluster) {
+    let standby = cluster.standby().await;
+    let started = || local_sql(cluster, &standby, "SELECT pg_postmaster_start_time()");
+    let before = started();
+    let file = cluster.stage.plan.node_dir(&standby).join("variables");
+    fs::write(&file, "export KEY=hush\n").unwrap();
+    fault::kill_agent(&cluster.stage, &standby);
+    cluster.wait_until("the problem", |status| status.problems.iter().any(|one| one.code == "TAN0679")).await;
+    fs::write(&file, "").unwrap();
+    cluster.wait_until("its end", |status| status.problems.is_empty()).await;
+    assert_eq!(started(), before);
 }
 
 #[test]
@@ -195,7 +210,7 @@ async fn check_bundle(cluster: &TestCluster) {
         files.filter_map(|file| Some(fs::read_to_string(file).ok()?.lines().next()?.into())).collect();
     secrets.retain(|secret| secret.len() > 16);
     assert!(secrets.len() > 4);
-    let leak = format!("a row of data, hush-rule {}", secrets.join(" "));
+    let leak = format!("a row of data, hush-rule hush-webhook {}", secrets.join(" "));
     local_sql(cluster, &primary, &format!("DO $$ BEGIN RAISE LOG '%', $x${leak}$x$; END $$"));
     secrets.push(SECRET.into());
     let absent = cluster.standby().await;

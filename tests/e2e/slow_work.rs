@@ -50,7 +50,7 @@ fn backup_resumes_after_a_switchover_and_copies_only_what_differs() {
         let held = std::path::Path::new(&repository.address).join("held");
         let script = format!(
             r#"case $* in *--annotation=*) [ -e {held:?} ] || {{
-                cd {}/backup/* && mkdir saved && cp backup.info* saved && $real "$@" >/dev/null
+                cd {}/backup/* && mkdir saved && cp backup.info* saved && $real "$@"
                 mv saved/* . && rm -r saved latest backup.history *F/backup.manifest
                 touch {held:?} && exec sleep 600
             }} ;; esac"#,

@@ -4,6 +4,7 @@ mod connect;
 mod webhook;
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use http_client::http::{self, Request, header};
@@ -156,6 +157,30 @@ impl Client {
     /// The status reported by the agent with the newest term and revision.
     pub async fn current_status(&self) -> Result<Status, ClientError> {
         self.best(endpoints::status(), |s| (s.term, s.revision)).await
+    }
+
+    /// Sends a request to the agents of all members at once. Returns the answers by name.
+    pub async fn call_members<T: DeserializeOwned + Send + 'static>(
+        &self,
+        call: Call<T>,
+    ) -> Result<BTreeMap<String, Result<T, String>>, ClientError> {
+        let mut asked = tokio::task::JoinSet::new();
+        // An RDS instance has no agent.
+        for member in self.current_status().await?.members.into_iter().filter(|member| !member.api.is_empty())
+        {
+            let agent = self.only(self.url_of(&member.api));
+            let call = call.clone();
+            asked.spawn(async move {
+                let answer = match agent.call(call).await {
+                    Err(ClientError::Unreachable(at)) => {
+                        Err(format!("TAN0003: could not reach its agent at {at}"))
+                    }
+                    answer => answer.map_err(|why| why.to_string()),
+                };
+                (member.name, answer)
+            });
+        }
+        Ok(asked.join_all().await.into_iter().collect())
     }
 
     /// The events after a revision, from the agent that knows the newest.

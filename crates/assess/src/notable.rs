@@ -17,6 +17,7 @@ use crate::problems::no_majority;
 
 /// What a restart or a cutover causes: standbys that do not stream or acknowledge.
 const OF_STOPPED_STANDBYS: [&str; 5] = ["TAN0611", "TAN0612", "TAN0622", "TAN0646", "TAN0647"];
+const OF_MEMBER: &str = "TAN0612";
 const NOT_WRITABLE: &str = "TAN0610";
 
 /// Whether the cluster does its job. A standby cluster is never writable.
@@ -44,9 +45,12 @@ pub fn problems(status: &Status) -> BTreeMap<ProblemKey, Problem> {
 /// Judges a problem that `status` lists.
 #[must_use]
 pub fn presence((code, subject): &ProblemKey, status: &Status, state: &ClusterState) -> Presence {
-    let stops_standbys = !status.restarts.is_empty() || state.is_cutting_over();
+    let stops_standbys = !status.restarts.is_empty() || state.is_cutting_over() || state.is_starting_epoch();
     let is_planned = if code == NOT_WRITABLE {
         state.is_cutting_over()
+    } else if code == OF_MEMBER && is_making_progress(subject, status) {
+        // A message now would take the place of one about a later failure, which has the same key.
+        true
     } else {
         stops_standbys && OF_STOPPED_STANDBYS.contains(&code.as_str()) && !is_unreachable(subject, status)
     };
@@ -101,9 +105,40 @@ fn subject<'a>(problem: &'a Problem, status: &Status) -> &'a str {
     if proxy.is_some() || status.members.iter().any(|member| member.name == word) { word } else { "" }
 }
 
+fn is_making_progress(name: &str, status: &Status) -> bool {
+    let Some(member) = status.members.iter().find(|member| member.name == name) else { return false };
+    member.progress.is_some()
+        && member.trouble.is_none()
+        && !["unreachable", "quarantined"].contains(&member.state.as_str())
+}
+
 fn is_unreachable(name: &str, status: &Status) -> bool {
     status
         .members
         .iter()
         .any(|member| member.name == name && member.state == "unreachable" && !member.maintenance)
+}
+
+#[cfg(test)]
+mod tests {
+    use api::status::MemberStatus;
+
+    use super::*;
+
+    #[test]
+    fn rolling_restart_excuses_a_stopped_standby_but_not_a_lost_one() {
+        for (state, restarts, expected) in [
+            ("stopped", vec![], Presence::Present),
+            ("stopped", vec!["n2".into()], Presence::Undecided),
+            ("unreachable", vec!["n2".into()], Presence::Present),
+        ] {
+            let members =
+                vec![MemberStatus { name: "n2".into(), state: state.into(), ..MemberStatus::default() }];
+            let status = Status { members, restarts, ..Status::default() };
+            assert_eq!(
+                presence(&(OF_MEMBER.into(), "n2".into()), &status, &ClusterState::default()),
+                expected
+            );
+        }
+    }
 }

@@ -40,7 +40,7 @@ pub enum Action {
     Prepare { term: Term },
     /// Before an election, fetch missing WAL from the member `holder`. The local WAL ends at `from`, and that
     /// member's ends at `to`.
-    #[display("fetching WAL from {from} to {to} from {}", holder.node)]
+    #[display("fetching the WAL between {from} and {to} from {}", holder.node)]
     FastForward { term: Term, holder: MemberId, timeline: Timeline, from: Lsn, to: Lsn },
     /// Replay all WAL, set the synchronous standbys to `rule`, persist the intent to promote, and promote
     /// onto `timeline`.

@@ -17,7 +17,9 @@ const RECOVERY: Duration = Duration::from_secs(10);
 /// How long a new agent listens to the others before it takes part.
 const WARM_UP: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// Limits the size of a report. Further problems wait for others to end.
+/// The interval doubles up to this, because a receiver that is only slow gets every attempt.
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(240);
+/// Limits the size of a report. Further problems of members and proxies wait for others to end.
 const OPEN_MAX: usize = 32;
 
 /// An error code, and the member or proxy that it concerns. The wording of a problem changes while it lasts.
@@ -52,7 +54,8 @@ pub struct Notifier {
     record: Notified,
     has_heard_a_peer: bool,
     sightings: BTreeMap<ProblemKey, Sighting>,
-    failed: Option<Time>,
+    /// When this member last failed to deliver, and how long it yields.
+    failed: Option<(Time, Duration)>,
 }
 
 impl Notifier {
@@ -77,7 +80,7 @@ impl Notifier {
         if now.since(self.started) < WARM_UP {
             return None;
         }
-        let yields = self.failed.is_some_and(|failed| now.since(failed) < RETRY_INTERVAL);
+        let yields = self.failed.is_some_and(|(failed, pause)| now.since(failed) < pause);
         Some(Notified { yields, ..self.record.clone() })
     }
 
@@ -108,11 +111,11 @@ impl Notifier {
                 sighting.first = None;
             } else if now.since(*sighting.first.get_or_insert(now)) >= self.delay
                 && !self.record.open.contains(key)
+                && (key.1.is_empty() || self.record.open.len() + changes.begun.len() < OPEN_MAX)
             {
                 changes.begun.push(key.clone());
             }
         }
-        changes.begun.truncate(OPEN_MAX.saturating_sub(self.record.open.len()));
         self.sightings.retain(|_, sighting| now.since(sighting.last) < RECOVERY);
         if now.since(self.started) >= RECOVERY {
             changes
@@ -131,7 +134,11 @@ impl Notifier {
     }
 
     pub fn delivery_failed(&mut self, now: Time) {
-        self.failed = Some(now);
+        let pause = match self.failed {
+            Some((failed, pause)) if now.since(failed) < pause * 2 => RETRY_INTERVAL_MAX.min(pause * 2),
+            Some(_) | None => RETRY_INTERVAL,
+        };
+        self.failed = Some((now, pause));
     }
 }
 

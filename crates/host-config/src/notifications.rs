@@ -14,7 +14,7 @@ pub struct NotificationSection {
     pub webhook_url_file: Option<PathBuf>,
     /// Program and arguments to run for each message, instead of a webhook. It gets the text on standard input, and the
     /// JSON in `TANIST_NOTIFICATION`.
-    /// Limits: begins with an absolute path.
+    /// Limits: begins with an absolute path; not together with `webhook_url_file`.
     pub command: Vec<String>,
     /// Seconds for which a problem must last to be reported.
     pub delay_s: u32,

@@ -55,6 +55,28 @@ pub fn environment() -> Vec<(String, String)> {
     all
 }
 
+/// The values of the operator's variables, which may be secrets.
+pub fn configured_values() -> impl Iterator<Item = &'static str> {
+    CONFIGURED.get().into_iter().flat_map(BTreeMap::values).map(String::as_str)
+}
+
+/// Removes the variables and the arguments of an operator's program from its `output`, which other members will
+/// show. Paths, flags and short words remain.
+pub(crate) fn without_secrets(mut output: String, args: &[String]) -> String {
+    let mut values: Vec<&str> = configured_values().collect();
+    for arg in args {
+        values.push(arg);
+        values.extend(arg.split_once('=').map(|(_, value)| value));
+    }
+    values.sort_by_key(|value| std::cmp::Reverse(value.len()));
+    for value in values {
+        if value.len() >= 8 && !value.starts_with(['/', '-']) {
+            output = output.replace(value, "[hidden]");
+        }
+    }
+    output
+}
+
 fn environment_with(own: impl Fn(&str) -> Option<String>) -> Vec<(String, String)> {
     let group = |names: &[&str]| -> Option<Vec<_>> {
         names.iter().map(|name| Some((name.to_string(), own(name)?))).collect()
@@ -154,6 +176,12 @@ pub fn output_text(output: &Output) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn arguments_are_removed_from_output() {
+        let args = ["hush-one", "--key=hush-two", "/srv/backups", "main"].map(String::from);
+        assert_eq!(without_secrets(args.join(" "), &args), "[hidden] --key=[hidden] /srv/backups main");
+    }
 
     #[test]
     fn child_processes_inherit_ld_preload_only_if_nss_wrapper_is_configured() {

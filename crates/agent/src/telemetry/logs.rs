@@ -49,9 +49,53 @@ pub fn server_log(pgdata: &Path, stderr: PathBuf) -> Option<Location> {
     collected.into_iter().chain([stderr]).find(|path| path.try_exists().unwrap_or(true)).map(Location::File)
 }
 
+/// Whether Tanist or systemd wrote this line of the agent's log. Hooks and PostgreSQL can write there too.
+pub(crate) fn is_own_line(line: &str) -> bool {
+    let mut message = line;
+    // The journal puts the time, the host and the process first.
+    if let Some((prefix, rest)) = line.split_once(": ")
+        && prefix.ends_with(']')
+        && !prefix.starts_with('{')
+    {
+        if prefix.ends_with(" systemd[1]") {
+            return true;
+        }
+        message = rest;
+    }
+    if let Ok(entry) = serde_json::from_str::<serde_json::Value>(message) {
+        return matches!(entry["source"].as_str(), Some("guard" | "agent" | "proxy"));
+    }
+    let words: Vec<_> = message.split_whitespace().skip_while(|time| time.ends_with('Z')).take(2).collect();
+    match words[..] {
+        ["guard:", _] => true,
+        ["ERROR" | "WARN" | "INFO" | "DEBUG" | "TRACE", module] => module.contains("::"),
+        ["error", code] => code.starts_with("TAN"),
+        ["thread", _] => message.contains(" panicked at "),
+        _ => false,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lines_of_hooks_and_of_the_server_are_told_apart() {
+        for (line, expected) in [
+            ("2027-01-02T11:50:35.2Z  INFO agent::history: role postgres: added", true),
+            ("Jan 02 11:50:35 db1 tanist[7]:  WARN proxy::login: refused", true),
+            ("Jan 02 11:50:35 db1 tanist[7]: guard: started", true),
+            ("Jan 02 11:50:35 db1 systemd[1]: tanist.service: Watchdog timeout", true),
+            (r#"{"source":"agent","message":"[a]: b"}"#, true),
+            (r#"{"source":"postgres","message":"guard: a"}"#, false),
+            ("Jan 02 11:50:35 db1 postgres[9]: [3-1] STATEMENT: INFO a::b", false),
+            ("Jan 02 11:50:35 db1 tanist[7]: + curl -H key", false),
+            ("postgres: 2027-01-02 [9]: guard: a", false),
+            ("INFO key: a", false),
+        ] {
+            assert_eq!(is_own_line(line), expected, "{line}");
+        }
+    }
 
     #[test]
     fn logging_collector_file_is_preferred_to_postgres_log() {

@@ -78,11 +78,10 @@ impl Sender {
         let Some(record) = self.notifier.record(now) else { return };
         let status = self.shared.status(&snapshot);
         let changes = self.observe(&record, &status, &snapshot);
-        if !is_sender {
-            return;
-        }
         let entries = self.entries(&record, &changes, &snapshot);
-        let outcome = if !entries.is_empty() {
+        let has_receiver = self.section.has_receiver();
+        let is_overdue = !entries.is_empty() && (has_receiver || !peers.is_empty());
+        let outcome = if is_overdue && is_sender && has_receiver {
             let message = Message::new(&self.config.name, &status, entries);
             let sent = delivery::send(&self.config, &snapshot.state, message).await;
             match sent {
@@ -90,7 +89,7 @@ impl Sender {
                 Err(_) => self.notifier.delivery_failed(clock::now()),
             }
             sent
-        } else if now >= self.next_ping && notable::is_available(&status) {
+        } else if !is_overdue && now >= self.next_ping && notable::is_available(&status) {
             self.next_ping = now + Duration::from_secs(self.section.ping_interval_s.into());
             delivery::ping(&self.section).await
         } else {

@@ -6,11 +6,15 @@
 use std::cmp::Reverse;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cluster::policy::is_proxy_sql;
 use cluster::{ClusterState, Settings, redact};
 use host_config::HostConfig;
 use serde_json::{Value, json};
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 use crate::base::paths::server_dir;
 
@@ -21,8 +25,28 @@ const FILE_BYTES_MAX: u64 = 32 << 10;
 /// The parts of a host's configuration that have free text, such as commands.
 const FREE_TEXT: [&str; 6] =
     ["/hooks", "/replica", "/first_start", "/restore", "/notifications/command", "/traces"];
-/// Those of them whose output reaches the log.
-const COMMANDS: [&str; 2] = ["/hooks", "/replica"];
+/// Those of them that are commands.
+const COMMANDS: [&str; 3] = ["/hooks", "/replica", "/notifications/command"];
+/// Words that commands often contain, and without which Tanist's own sentences would be unreadable.
+const TERMS: [&str; 13] = [
+    "archive",
+    "backup",
+    "basebackup",
+    "cluster",
+    "command",
+    "failover",
+    "leader",
+    "pgbackrest",
+    "postgres",
+    "primary",
+    "replica",
+    "standby",
+    "tanist",
+];
+const READ_LIMIT: Duration = Duration::from_secs(5);
+
+/// Stays locked during I/O, so that a file that hangs does not take another thread with each attempt.
+static READING: Mutex<()> = Mutex::const_new(());
 
 #[derive(Default)]
 pub(crate) struct Scrubber {
@@ -34,7 +58,14 @@ impl Scrubber {
     pub async fn load(config: &Arc<HostConfig>, state: &Arc<ClusterState>) -> Result<Self, String> {
         let config = config.clone();
         let state = state.clone();
-        tokio::task::spawn_blocking(move || Self::read(&config, &state)).await.map_err(|why| why.to_string())
+        let reading = async {
+            let turn = READING.lock().await;
+            spawn_blocking(move || (Self::read(&config, &state), turn)).await
+        };
+        match timeout(READ_LIMIT, reading).await {
+            Ok(Ok((scrubber, _))) => Ok(scrubber),
+            Ok(Err(_)) | Err(_) => Err("timed out reading the files with secrets".into()),
+        }
     }
 
     pub fn text(&self, text: &str) -> String {
@@ -56,6 +87,8 @@ impl Scrubber {
                 each_string("", part, &mut |_, text| scrubber.add_words(text));
             }
         }
+        // The file may have changed since these were read.
+        postgres::command::configured_values().for_each(|value| scrubber.add_words(value));
         let passwords = server_dir(config).ok().and_then(|dir| dir.secrets().read_dir().ok());
         for entry in passwords.into_iter().flatten().flatten() {
             scrubber.add_file(&entry.path());
@@ -64,7 +97,7 @@ impl Scrubber {
             scrubber.add_settings(settings);
         }
         let is_name = |word: &str| {
-            word == "postgres"
+            TERMS.contains(&word)
                 || word == state.cluster
                 || state.members.keys().any(|node| node.as_str() == word)
         };
@@ -85,10 +118,10 @@ impl Scrubber {
         self.add_named_files(&mut json!(settings.backup));
     }
 
-    /// By convention, the key of every file with a secret ends in `_file`.
+    /// By convention, the key of every file with a secret is `key` or ends in `_file`.
     fn add_named_files(&mut self, section: &mut Value) {
         each_string("", section, &mut |key, path| {
-            if key.ends_with("_file") {
+            if key == "key" || key.ends_with("_file") {
                 self.add_file(Path::new(path));
             }
         });
@@ -98,6 +131,7 @@ impl Scrubber {
         let text = text_file::read_at_most(path, FILE_BYTES_MAX).unwrap_or_default();
         for line in text.lines().map(str::trim) {
             self.words.push(line.to_string());
+            self.add_url_parts(line);
             if let Some((_, value)) = line.split_once('=').filter(|_| !line.starts_with('#')) {
                 self.add_words(value);
             }
@@ -108,6 +142,16 @@ impl Scrubber {
     fn add_words(&mut self, text: &str) {
         self.words.push(text.trim().trim_matches(['\'', '"']).to_string());
         self.words.extend(text.split(|c: char| c.is_whitespace() || "'\"=,;%".contains(c)).map(String::from));
+        self.add_url_parts(text);
+    }
+
+    /// Adds all parts of each URL in `text`, except its host.
+    fn add_url_parts(&mut self, text: &str) {
+        for (_, url) in text.split([' ', '\'', '"']).filter_map(|word| word.split_once("://")) {
+            let (authority, path) = url.split_once(['/', '?']).unwrap_or((url, ""));
+            let (user, _) = authority.rsplit_once('@').unwrap_or_default();
+            self.words.extend(user.split(':').chain(path.split(['/', '?', '&', '='])).map(String::from));
+        }
     }
 }
 
@@ -122,7 +166,7 @@ pub(crate) fn redacted_host(config: &HostConfig) -> Value {
     host
 }
 
-/// Calls `visit` with each string in `value`, and the key under which it stands.
+/// Calls `visit` with each string in `value`, and its key.
 fn each_string(key: &str, value: &mut Value, visit: &mut dyn FnMut(&str, &mut String)) {
     match value {
         Value::String(text) => visit(key, text),

@@ -39,7 +39,7 @@ pub struct Args {
     /// [default: tanist-bundle.tar.gz].
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "tanist-bundle.tar.gz")]
     bundle: Option<PathBuf>,
-    /// Add PostgreSQL's logs to the bundle. They can contain your data.
+    /// Add PostgreSQL's logs and the output of hooks to the bundle. They can contain your data.
     #[arg(long, requires = "bundle")]
     server_logs: bool,
 }

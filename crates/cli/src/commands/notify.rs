@@ -17,11 +17,10 @@ pub async fn run(_: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = globals.client()?;
     let mut sent = Vec::new();
     let mut failed = BTreeMap::new();
-    // An RDS instance has no agent.
-    for member in client.current_status().await?.members.into_iter().filter(|member| !member.api.is_empty()) {
-        match client.only(client.url_of(&member.api)).call(endpoints::test_notification()).await {
-            Ok(_) => sent.push(member.name),
-            Err(why) => drop(failed.insert(member.name, why.to_string())),
+    for (member, answer) in client.call_members(endpoints::test_notification()).await? {
+        match answer {
+            Ok(_) => sent.push(member),
+            Err(why) => drop(failed.insert(member, why)),
         }
     }
     let successes = sent.iter().map(|name| format!("{name}: sent a test notification"));

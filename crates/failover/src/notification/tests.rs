@@ -1,3 +1,5 @@
+//! Tests three notifiers that share their records.
+
 use alloc::format;
 
 use super::*;
@@ -100,5 +102,17 @@ fn failed_delivery_passes_to_the_next_member_and_is_retried() {
     members.cannot_deliver = [0, 1, 2].into();
     assert_eq!(members.run(300, None), "");
     members.cannot_deliver = [0, 1].into();
-    assert_eq!(members.run(60, None), "2-");
+    assert_eq!(members.run(60, None), "", "the interval has grown");
+    assert_eq!(members.run(180, None), "2-");
+}
+
+#[test]
+fn many_problems_of_proxies_do_not_hide_one_of_the_cluster() {
+    let mut notifier = start(0, 7, Time::default());
+    let outage = (String::from("TAN1071"), String::new());
+    let keys = (0..50).map(|n| ("TAN0855".into(), format!("p{n}"))).chain([outage.clone()]);
+    let problems = keys.map(|key| (key, Presence::Present)).collect();
+    notifier.observe(&problems, Time::default());
+    let begun = notifier.observe(&problems, Time::default() + Duration::from_secs(20)).begun;
+    assert_eq!((begun.len(), begun.last()), (OPEN_MAX + 1, Some(&outage)));
 }

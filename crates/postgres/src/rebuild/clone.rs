@@ -19,7 +19,7 @@ use wal::control_file::ControlFile;
 use crate::blocking::off_loop;
 use crate::command::watchdog::{STALL_LIMIT, Watchdog};
 use crate::command::watched::progress;
-use crate::command::{command, watched};
+use crate::command::{command, watched, without_secrets};
 use crate::config::replica::{CloneMethod, ReplicaMethods};
 use crate::error::{Error, Result};
 use crate::rebuild::Rebuilder;
@@ -134,7 +134,12 @@ impl Rebuilder {
         let directories = spaces.iter().map(Tablespace::fresh).chain([fresh]).collect();
         let (watchdog, limit) = (Watchdog::new(STALL_LIMIT), params.replica.limit);
         tokio::select! {
-            ended = watched::run(name, command, &watchdog, |_| false) => ended,
+            ended = watched::run(name, command, &watchdog, |_| false) => match ended {
+                Err(Error::ProgramFailed { program, why }) => {
+                    Err(Error::ProgramFailed { program, why: without_secrets(why, args) })
+                }
+                other => other,
+            },
             () = tokio::time::sleep(limit.unwrap_or_default()), if limit.is_some() => {
                 let why = format!("timed out after {:?} (replica.limit_s)", limit.unwrap_or_default());
                 Err(Error::ProgramFailed { program: name, why })

@@ -6,7 +6,6 @@ use std::time::Duration;
 use api::diagnostics::BundleFiles;
 use axum::extract::Query;
 use host_config::HostConfig;
-use itertools::Itertools as _;
 use postgres::RunAs;
 use serde::Deserialize;
 use serde_json::json;
@@ -22,8 +21,6 @@ use crate::telemetry::scrubber::{Scrubber, redacted_host};
 const LINES: u32 = 5000;
 const LOG_BYTES_MAX: usize = 1 << 20;
 const READ_LIMIT: Duration = Duration::from_secs(15);
-/// How the lines are marked that `log.stdout` copies from the server's log, as text and as JSON.
-const SERVER_MARKS: [&str; 2] = ["postgres: ", r#""source":"postgres""#];
 
 #[derive(Deserialize)]
 struct BundleQuery {
@@ -63,7 +60,11 @@ async fn collect(api: ApiState, has_server_log: bool) -> Result<BundleFiles, Str
     ];
     let mut files =
         BTreeMap::from(documents.map(|(name, document)| (name.to_string(), scrubber.json(document))));
-    files.insert("tanist.log".into(), scrubber.text(&agent_log(&api.config).await));
+    let mut log = agent_log(&api.config).await;
+    if !has_server_log {
+        log = log.split_inclusive('\n').filter(|line| logs::is_own_line(line)).collect();
+    }
+    files.insert("tanist.log".into(), scrubber.text(&log));
     if has_server_log && let Some(location) = logs::server_log(&site.dir.pgdata(), site.dir.log_file()) {
         // The server's user chooses this path, and must not obtain root's files through it.
         let text = read(&location, site.run_as).await.unwrap_or_else(|| "could not read the log\n".into());
@@ -79,8 +80,7 @@ async fn agent_log(config: &HostConfig) -> String {
         Some(location) if !config.log.stdout => read(&location, RunAs::current()).await,
         Some(_) | None => None,
     };
-    let text = stored.unwrap_or_else(guard::log::recent);
-    text.split_inclusive('\n').filter(|line| !SERVER_MARKS.iter().any(|mark| line.contains(mark))).join("")
+    stored.unwrap_or_else(guard::log::recent)
 }
 
 /// The last whole lines of a log.

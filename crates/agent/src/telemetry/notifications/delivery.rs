@@ -8,16 +8,20 @@ use std::time::Duration;
 use api::client::Webhook;
 use cluster::ClusterState;
 use host_config::{HostConfig, NotificationSection};
+use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::message::Message;
 use crate::telemetry::scrubber::Scrubber;
 
-/// The timeout of one delivery. It includes reading the files, so that a member with a hung disk yields.
+/// The timeout of one delivery. It includes reading the URL, so that a member with a hung disk yields.
 const LIMIT: Duration = Duration::from_secs(10);
 /// Runs the arguments with the message as their input. Their output is discarded, because it may contain a URL.
 const PIPELINE: &str = r#"exec >/dev/null 2>&1; printf %s "$TANIST_MESSAGE" | "$@""#;
+
+/// A URL file that hangs must not take another thread with each attempt.
+static READING: Mutex<()> = Mutex::const_new(());
 
 /// Does nothing without a receiver.
 pub(super) async fn send(
@@ -28,8 +32,11 @@ pub(super) async fn send(
     let Some(section) = config.notifications.as_ref().filter(|section| section.has_receiver()) else {
         return Ok(());
     };
+    match Scrubber::load(config, state).await {
+        Ok(scrubber) => message.clean(&scrubber),
+        Err(_) => message.withhold_text(),
+    }
     in_time(async {
-        message.clean(&Scrubber::load(config, state).await?);
         match &section.webhook_url_file {
             Some(file) => call(file, Some(message.json())).await,
             None => run(&section.command, &message).await,
@@ -50,7 +57,10 @@ async fn in_time(work: impl Future<Output = Result<(), String>>) -> Result<(), S
 
 async fn call(url_file: &Path, json: Option<String>) -> Result<(), String> {
     let file = url_file.to_owned();
-    spawn_blocking(move || Webhook::read(&file)).await.map_err(|why| why.to_string())??.call(json).await
+    let turn = READING.lock().await;
+    let (webhook, _) =
+        spawn_blocking(move || (Webhook::read(&file), turn)).await.map_err(|why| why.to_string())?;
+    webhook?.call(json).await
 }
 
 async fn run(words: &[String], message: &Message) -> Result<(), String> {

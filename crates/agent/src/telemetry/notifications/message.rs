@@ -48,7 +48,8 @@ impl Entry {
     /// `problem` is `None` if only another member has seen it.
     pub fn of_problem(kind: Kind, (code, subject): &ProblemKey, problem: Option<&Problem>) -> Self {
         let owner = if subject.is_empty() { "the cluster" } else { subject };
-        let what = problem.map_or(format!("the problem of {owner}"), |problem| problem.what.clone());
+        let what = problem
+            .map_or(format!("the problem that was reported for {owner}"), |problem| problem.what.clone());
         let advice = problem.filter(|_| kind == Kind::Problem).map(|problem| problem.advice.clone());
         Self { kind, code: code.clone(), subject: subject.clone(), what, advice: advice.unwrap_or_default() }
     }
@@ -56,7 +57,7 @@ impl Entry {
     fn text(&self) -> String {
         let Self { kind, code, what, advice, .. } = self;
         match kind {
-            Kind::Problem => format!("Problem {code}: {what}.\n  Fix: {advice}.\n"),
+            Kind::Problem => format!("Problem {code}: {what}.\n  Advice: {advice}.\n"),
             Kind::Resolved => format!("Resolved {code}: {what}.\n"),
             Kind::Event => format!("Event: {what}.\n"),
             Kind::Test => format!("Test: {what}.\n"),
@@ -82,6 +83,14 @@ impl Message {
         for text in self.entries.iter_mut().flat_map(|entry| [&mut entry.what, &mut entry.advice]) {
             *text = scrubber.text(text).replace(char::is_control, " ");
             text.truncate(text.floor_char_boundary(SENTENCE_BYTES_MAX));
+        }
+    }
+
+    /// Leaves only the codes and subjects, for when the secrets to remove are unknown.
+    pub fn withhold_text(&mut self) {
+        for entry in &mut self.entries {
+            entry.what = "details omitted, because the sender could not read its files in time".into();
+            entry.advice = "run 'tanist status'".into();
         }
     }
 

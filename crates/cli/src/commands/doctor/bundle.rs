@@ -13,7 +13,6 @@ use doctor::Diagnosis;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use itertools::Itertools as _;
-use tokio::task::JoinSet;
 
 use crate::globals::Globals;
 use crate::output;
@@ -25,19 +24,19 @@ pub async fn write(
     globals: &Globals,
 ) -> Result<ExitCode> {
     let client = globals.client()?;
-    let mut asked = JoinSet::new();
-    for member in client.current_status().await?.members.into_iter().filter(|member| !member.api.is_empty()) {
-        let agent = client.only(client.url_of(&member.api));
-        asked.spawn(async move { (member.name, agent.call(endpoints::bundle(server_logs)).await) });
-    }
+    let advice = "Without an agent, collect the output of 'tanist logs' on each host";
+    let answers = client
+        .call_members(endpoints::bundle(server_logs))
+        .await
+        .map_err(|why| anyhow!("{why}. {advice}"))?;
     let mut files = BTreeMap::new();
     let mut missing = BTreeMap::new();
-    for (member, answer) in asked.join_all().await {
+    for (member, answer) in answers {
         match answer {
             Ok(part) => {
                 files.extend(part.files.into_iter().map(|(name, text)| (format!("{member}/{name}"), text)))
             }
-            Err(why) => drop(missing.insert(member, why.to_string())),
+            Err(why) => drop(missing.insert(member, why)),
         }
     }
     if files.is_empty() {
@@ -52,8 +51,11 @@ pub async fn write(
     save(path, &files).map_err(|why| {
         anyhow!("TAN0794: could not write '{}': {why}. Specify another file", path.display())
     })?;
-    let caution =
-        if server_logs { "The server logs can contain your data." } else { "It has no server logs." };
+    let caution = if server_logs {
+        "The output of servers and hooks can contain your data."
+    } else {
+        "It has no server logs."
+    };
     let document = serde_json::json!({ "file": path.to_string_lossy(), "missing": missing });
     output::finish(globals.json, &document, &format!("{notes}Wrote {}. {caution}", path.display()))
 }
