@@ -413,7 +413,9 @@ fn soak_upgrade_keeps_multixacts_and_large_objects_on_19() {
         CREATE ROLE archivist; GRANT SELECT ON LARGE OBJECT 4711 TO archivist;
         SELECT count(lo_from_bytea(0, md5(n::text)::bytea)) FROM generate_series(1, 500) n";
     const OBJECTS: &str = "SELECT md5(string_agg(concat(oid, lomacl, lo_get(oid)), '' ORDER BY oid)) FROM pg_largeobject_metadata";
-    const MEMBERS: &str = "SELECT md5(string_agg(m::text, '')) FROM generate_series(1, 800) n, pg_get_multixact_members(n::text::xid) m";
+    // The conversion keeps one member of each multixact, the updater.
+    const MEMBERS: &str = "SELECT count(*), md5(string_agg(m::text, ''))
+        FROM generate_series(1, 800) n, pg_get_multixact_members(n::text::xid) m WHERE mode = 'nokeyupd'";
     run_test(async {
         let new = release("19");
         // Both versions must use one libc.
@@ -435,6 +437,7 @@ fn soak_upgrade_keeps_multixacts_and_large_objects_on_19() {
 
         sql(&cluster, &primary, MULTIXACTS);
         let before = [OBJECTS, MEMBERS].map(|query| sql(&cluster, &primary, query));
+        assert!(!before[1].starts_with("0|"), "{before:?}");
         upgrade_and_check(&cluster, &new).await;
         for node in cluster.stage.plan.data_nodes() {
             assert_eq!([OBJECTS, MEMBERS].map(|query| sql(&cluster, node, query)), before, "{}", node.name);
