@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use api::endpoints;
 use itertools::Itertools as _;
 
@@ -22,6 +22,9 @@ pub async fn run(_: &Args, globals: &Globals) -> Result<ExitCode> {
             Ok(_) => sent.push(member),
             Err(why) => drop(failed.insert(member, why)),
         }
+    }
+    if sent.is_empty() && failed.is_empty() {
+        bail!("TAN0793: nothing was sent, because the agent knows no members yet. Try again in a moment");
     }
     let successes = sent.iter().map(|name| format!("{name}: sent a test notification"));
     let text = successes.chain(failed.iter().map(|(name, why)| format!("{name}: {why}"))).join("\n");
