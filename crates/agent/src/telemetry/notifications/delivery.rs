@@ -1,4 +1,4 @@
-//! Hands a notification to the operator's webhook or command.
+//! Sends a notification to the operator's webhook or command.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
