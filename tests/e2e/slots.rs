@@ -69,7 +69,28 @@ fn soak_slot_at_wal_level_replica_survives_a_failover_on_19() {
     });
 }
 
-/// Takes a new slot through a switchover and a failover.
+async fn check_delay_suspends_copying(cluster: &TestCluster, leader: &PlannedNode) {
+    let standby = cluster.standby().await;
+    let name = standby.name.as_str();
+    let holds_back_vacuum = format!(
+        "SELECT s.xmin IS NOT NULL OR catalog_xmin IS NOT NULL FROM pg_replication_slots s \
+         JOIN pg_stat_replication ON pid = active_pid WHERE slot_name LIKE '%{name}%'"
+    );
+    let has_worker = "SELECT count(*) > 0 FROM pg_stat_activity WHERE backend_type = 'slotsync worker'";
+    for (delay, expected) in [("1h", "f"), ("0", "t")] {
+        tanist(cluster, &["member", "set", name, "--delay", delay]);
+        wait_until(
+            || local_sql(cluster, leader, &holds_back_vacuum) == expected,
+            "the feedback to follow the delay",
+        )
+        .await;
+        wait_until(|| local_sql(cluster, &standby, has_worker) == expected, "the worker to follow the delay")
+            .await;
+    }
+    cluster.whole().await;
+}
+
+/// Takes a new slot through a delay, a switchover and a failover.
 async fn check_synchronized_slot(cluster: &TestCluster) {
     let first = cluster.leader().await;
     let ask = |sql: &str| local_sql(cluster, &first, sql);
@@ -77,6 +98,8 @@ async fn check_synchronized_slot(cluster: &TestCluster) {
     ask("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding', false, false, true)");
     ask("INSERT INTO sold SELECT generate_series(1, 50)");
     let mut seen = BTreeSet::new();
+    read_until_copied(cluster, &first, &mut seen).await;
+    check_delay_suspends_copying(cluster, &first).await;
     read_until_copied(cluster, &first, &mut seen).await;
     // The former primary's original slot must be replaced by a synchronized copy.
     cluster.hand_over().await;

@@ -158,6 +158,13 @@ impl ServerConfig {
         self.listen.iter().any(|a| !os::is_loopback(a))
     }
 
+    /// A delayed standby copies no logical slots. They need `hot_standby_feedback`, which would hold back VACUUM on
+    /// the primary for the length of the delay.
+    #[must_use]
+    pub fn may_copy_slots(&self) -> bool {
+        self.delay_s == 0
+    }
+
     /// Whether this configuration makes PostgreSQL itself synchronize logical slots to the standbys.
     #[must_use]
     pub fn has_copied_slots(&self, features: &VersionFeatures) -> bool {
@@ -232,6 +239,10 @@ impl ServerConfig {
         text.extend(own.map(|(name, value)| setting_line(name, value)));
         if features.standby_signal {
             text.push_str(&format!("include '{UPSTREAM_CONF}'\n"));
+        }
+        if features.failover_slots && !self.may_copy_slots() {
+            // This overrides `UPSTREAM_CONF`, which a change of the delay does not rewrite.
+            text.push_str(&setting_line("sync_replication_slots", "off"));
         }
         text
     }

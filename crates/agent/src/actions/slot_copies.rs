@@ -73,11 +73,10 @@ async fn follow(local: &LocalServer, peers: &Peers, snapshot: &Snapshot, me: &No
             call_agent(peers, &leader.addresses.peers, &PeerCall::FailoverSlots).await?;
         return local.failover_slots.keep_failover_slots(&originals).await.map_err(|e| e.to_string());
     }
-    // A delayed replica copies no slots, because its hot standby feedback would hold back VACUUM for the
-    // length of the delay.
-    let originals = match local.pg.config().delay_s {
-        0 => call_agent(peers, &leader.addresses.peers, &PeerCall::LogicalSlots).await?,
-        _ => Vec::new(),
+    let originals = if local.pg.config().may_copy_slots() {
+        call_agent(peers, &leader.addresses.peers, &PeerCall::LogicalSlots).await?
+    } else {
+        Vec::new()
     };
     local.slot_copies.keep_slot_copies(&originals).await.map_err(|e| e.to_string())
 }

@@ -115,11 +115,13 @@ pub fn owned(config: &ServerConfig, dir: &NodeDir, features: &VersionFeatures) -
     if features.allow_alter_system {
         set("allow_alter_system", "off".to_string());
     }
-    let syncs_on_demand = features.decodes_on_demand && dir.slot_sync_mark().exists();
+    let syncs_on_demand =
+        features.decodes_on_demand && config.may_copy_slots() && dir.slot_sync_mark().exists();
     if syncs_on_demand {
         set("sync_replication_slots", "on".to_string());
     }
-    if syncs_on_demand || config.has_copied_slots(features) || dir.shared_slots().next().is_some() {
+    let syncs = syncs_on_demand || config.may_copy_slots() && config.has_copied_slots(features);
+    if syncs || dir.shared_slots().next().is_some() {
         // Otherwise the primary would vacuum catalog rows that the standbys' logical slots still need.
         set("hot_standby_feedback", "on".to_string());
     }

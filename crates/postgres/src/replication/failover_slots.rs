@@ -90,10 +90,13 @@ impl FailoverSlots {
                 format!("SELECT pg_drop_replication_slot({}) WHERE pg_is_in_recovery()", literal(slot));
             sql.rows("drop a replication slot", &drop_it).await?;
         }
+        if !self.pg.config().may_copy_slots() {
+            self.forget_unsynced_slots();
+            return Ok(());
+        }
         let copies = sql.column("list its logical slots", COPIES).await?;
         *self.unsynced.lock() = originals.iter().filter(|name| !copies.contains(name)).cloned().collect();
-        // A delayed standby is never promoted, and would hold back VACUUM for the length of its delay.
-        if self.pg.differences().decodes_on_demand && !originals.is_empty() && self.pg.config().delay_s == 0 {
+        if self.pg.differences().decodes_on_demand && !originals.is_empty() {
             self.sync_on_demand(true).await?;
         }
         Ok(())
