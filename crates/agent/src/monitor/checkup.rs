@@ -57,20 +57,23 @@ pub async fn run(config: HostConfig, local: Arc<LocalServer>, shared: Arc<Shared
         let mut checkup = examine(config.name.as_str(), &own, &shared.snapshot());
         checkup.libraries.extend(extensions.libraries().into_iter().take(LIBRARIES_MAX));
         checkup.problems.extend(initial_keys.check(&config, &shared.state()).await);
+        checkup.problems.extend(block_in_place(|| unusable_environment(&config)));
         checkup.problems.extend(block_in_place(|| unusable_file(&config, &shared)));
         *shared.checkup.lock() = Some(Box::new(checkup));
     }
 }
 
+/// The error is left out, because it may quote a secret.
+fn unusable_environment(config: &HostConfig) -> Option<ReportedProblem> {
+    environment::load(config).is_err().then(|| ReportedProblem {
+        code: "TAN0679".into(),
+        what: format!("{} cannot use its postgres.environment_file", config.name),
+        advice: "Correct the file; 'tanist run --check' on that host shows the error".into(),
+    })
+}
+
 /// A revocation or a new certificate has no effect while its file is refused.
 fn unusable_file(config: &HostConfig, shared: &SharedSnapshot) -> Option<ReportedProblem> {
-    if environment::load(config).is_err() {
-        return Some(ReportedProblem {
-            code: "TAN0679".into(),
-            what: format!("{} cannot use its postgres.environment_file", config.name),
-            advice: "Correct the file; 'tanist run --check' on that host shows the error".into(),
-        });
-    }
     let why = server_tls::problem(config).or_else(|| shared.api_file_problem.lock().clone())?;
     Some(ReportedProblem {
         code: "TAN0679".into(),
