@@ -87,6 +87,7 @@ impl Scrubber {
                 each_string("", part, &mut |_, text| scrubber.add_words(text));
             }
         }
+        scrubber.add_url_parts(config.traces.as_deref().unwrap_or_default());
         // The file may have changed since these were read.
         postgres::command::configured_values().for_each(|value| scrubber.add_words(value));
         let passwords = server_dir(config).ok().and_then(|dir| dir.secrets().read_dir().ok());
@@ -116,6 +117,18 @@ impl Scrubber {
             self.add_words(rule.split_once('=').unwrap_or_default().1);
         }
         self.add_named_files(&mut json!(settings.backup));
+        if let Some(value) = settings.proxy.get("auth.file")
+            && let Ok(toml::Value::String(path)) = value.parse()
+        {
+            self.add_user_list(Path::new(&path));
+        }
+    }
+
+    /// Each line has a name and a password, both in double quotes.
+    fn add_user_list(&mut self, path: &Path) {
+        for line in text_of(path).lines() {
+            self.words.extend(line.split('"').skip(3).map(|part| part.trim().to_string()));
+        }
     }
 
     /// By convention, the key of every file with a secret is `key` or ends in `_file`.
@@ -128,8 +141,7 @@ impl Scrubber {
     }
 
     fn add_file(&mut self, path: &Path) {
-        let text = text_file::read_at_most(path, FILE_BYTES_MAX).unwrap_or_default();
-        for line in text.lines().map(str::trim) {
+        for line in text_of(path).lines().map(str::trim) {
             self.words.push(line.to_string());
             self.add_url_parts(line);
             if let Some((_, value)) = line.split_once('=').filter(|_| !line.starts_with('#')) {
@@ -155,6 +167,11 @@ impl Scrubber {
     }
 }
 
+/// Empty if the file is unreadable or too large. Some of the formats allow other encodings in comments.
+fn text_of(path: &Path) -> String {
+    String::from_utf8_lossy(&text_file::read_bytes(path, FILE_BYTES_MAX).unwrap_or_default()).into_owned()
+}
+
 /// A host's configuration without its free text.
 pub(crate) fn redacted_host(config: &HostConfig) -> Value {
     let mut host = json!(config);
@@ -173,5 +190,57 @@ fn each_string(key: &str, value: &mut Value, visit: &mut dyn FnMut(&str, &mut St
         Value::Array(items) => items.iter_mut().for_each(|item| each_string(key, item, visit)),
         Value::Object(fields) => fields.iter_mut().for_each(|(key, field)| each_string(key, field, visit)),
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOST: &str = r#"
+        cluster = "shop"
+        name = "db1"
+        data_dir = "/nonexistent"
+        address = "db1"
+        listen = { api = "db1:1", peers = "db1:2" }
+        token_file = FILE
+        secret_file = FILE
+        proxy_secret_file = FILE
+        traces = "http://collector/hush-traces"
+        api = { read_token_file = FILE, key = FILE }
+        tls = { ca = "ca", cert = "cert", key = FILE }
+        postgres_tls = { ca = "ca", key = FILE }
+        store = { kind = "etcd", password_file = FILE, key = FILE }
+        proxy = { enabled = true, write_port = 1, read_port = 2, listen = [], key = FILE }
+        first_start = { password_file = FILE }
+        restore = { repository = "/r", to = "latest", credentials_file = FILE, key_file = FILE, options_file = FILE }
+        replica = { command = ["copy", "--key=hush-clone"], restore_command = "fetch hush-fetch %f" }
+        notifications = { webhook_url_file = FILE, ping_url_file = FILE }
+    "#;
+
+    #[test]
+    fn secrets_of_the_host_and_of_the_proxies_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str, bytes: &[u8]| {
+            std::fs::write(dir.path().join(name), bytes).unwrap();
+            json!(dir.path().join(name)).to_string()
+        };
+        let mut secrets =
+            ["traces", "clone", "fetch", "user", "query"].map(|name| format!("hush-{name}")).to_vec();
+        let mut host = HOST.to_string();
+        while host.contains("= FILE") {
+            let secret = format!("hush-{:02}", secrets.len());
+            host = host.replacen("= FILE", &format!("= {}", file(&secret, secret.as_bytes())), 1);
+            secrets.push(secret);
+        }
+        let mut state = ClusterState::default();
+        let users = file("users", b"; caf\xe9\n\"cashier\" \"hush-user\"\n");
+        state.settings.proxy.insert("auth.file".into(), users);
+        state.settings.proxy.insert("auth.query".into(), json!("SELECT f($1, 'hush-query')").to_string());
+
+        let scrubber = Scrubber::read(&toml::from_str(&host).unwrap(), &state);
+        for secret in secrets {
+            assert_eq!(scrubber.text(&format!("cashier sent {secret}")), "cashier sent [hidden]");
+        }
     }
 }
