@@ -16,7 +16,10 @@ BINDIR = $(patsubst ~/%,$(HOME)/%,$(DESTDIR)$(PREFIX)/bin)
 TARGET_DIR = $(or $(CARGO_TARGET_DIR),target)
 BINARY = $(TARGET_DIR)/release/tanist
 # Long tests keep their data on disk.
-ON_DISK = TANIST_TEST_DATA_DIR="$${TANIST_TEST_DATA_DIR:-/var/tmp}" tools/test-env
+DISK = TANIST_TEST_DATA_DIR="$${TANIST_TEST_DATA_DIR:-/var/tmp}"
+ON_DISK = $(DISK) tools/test-env
+# Runs the step that is named like the target, with the build and the queue of test-all.
+SOAK_STEP = $(DISK) KEEP_GOING=1 tools/test $(@:run-%=%)
 
 help: ## show this list
 	@sed -n 's/^run-//; s/^\([a-z0-9-]*\):.*## /  make \1\t/p' $(firstword $(MAKEFILE_LIST)) | expand -t 25
@@ -97,7 +100,7 @@ run-soak-versions: ## run clusters on PostgreSQL 11 to 19
 		$(ON_DISK) cargo test --locked --package e2e -- --test-threads 1 failover:: secrets:: settings:: slots:: operations:: worst::
 
 run-soak-newest: ## test with PostgreSQL 19, and with pgBackRest and PgBouncer from Debian unstable (root)
-	@tools/test newest
+	@$(SOAK_STEP)
 
 run-soak-debian: ## install the .deb on Debian 13, and follow the first guides (root)
 	@tools/install test-all
@@ -106,18 +109,13 @@ run-soak-debian: ## install the .deb on Debian 13, and follow the first guides (
 		--binary "$${TANIST_BINARY:-$(TARGET_DIR)/debug/tanist}" install first-cluster first-start application-proxy
 
 run-soak-e2e: ## run the slow end-to-end tests
-	@tools/install test-all
-	@$(ON_DISK) cargo test --locked --package e2e -- --test-threads 1 ::soak_ --skip life:: --skip _on_19
+	@$(SOAK_STEP)
 
 run-soak-life: ## take three clusters through 100 operations and faults, and 12 years
-	@tools/install test-all
-	@for seed in 1 2 3; do \
-		TANIST_E2E_SEED=$$seed $(ON_DISK) cargo test --locked --package e2e -- --nocapture life::soak_ || exit; done
+	@$(SOAK_STEP)
 
 run-soak-guides: ## run the slow guides of the manual
-	@tools/install test-all
-	@cargo build --locked --quiet --package tanist
-	@$(ON_DISK) tools/handbook --soak
+	@$(SOAK_STEP)
 
 run-soak-containers: ## test the container image, the Compose file and the Helm chart
 	@tools/install containers
@@ -126,9 +124,7 @@ run-soak-containers: ## test the container image, the Compose file and the Helm 
 	@tools/containers
 
 run-soak-rds: ## run the slow tests against the fake RDS service
-	@tools/install test-all
-	@cargo build --locked --quiet --package tanist --package fake-aws --features tanist/aws
-	@$(ON_DISK) tools/rds --soak
+	@$(SOAK_STEP)
 
 run-soak-packages: dist ## test the packages and the installation guides
 	@tools/install test-all

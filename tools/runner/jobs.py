@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 TEST_SECONDS_MAX = 1200
+SOAK_SECONDS_MAX = 7200
 STOP_SECONDS = 30
 POLL_SECONDS = 0.05
 # The steps that only check or compile.
@@ -77,8 +78,9 @@ class Running:
     def poll(self) -> Result | None:
         pid, status, usage = os.wait4(self.process.pid, os.WNOHANG)
         if pid == 0:
-            if self.job.is_test() and time.monotonic() - self.began > TEST_SECONDS_MAX:
-                self.output.write(f"killed after {TEST_SECONDS_MAX} s\n".encode())
+            limit = SOAK_SECONDS_MAX if self.job.step.startswith("soak-") else TEST_SECONDS_MAX
+            if self.job.is_test() and time.monotonic() - self.began > limit:
+                self.output.write(f"killed after {limit} s\n".encode())
                 os.killpg(self.process.pid, signal.SIGKILL)
             return None
         self.process.returncode = os.waitstatus_to_exitcode(status)

@@ -118,8 +118,8 @@ def newest() -> list[Job]:
     jobs = [programs()[name] for name in NEWEST_PROGRAMS]
     e2e = programs()["e2e/e2e"]
     for name in tests_of(e2e, "--skip=::soak_", *NEWEST_TESTS) + tests_of(e2e, "_on_19"):
-        jobs.append(Job("newest", name, [*e2e.command, "--exact", name], directory=e2e.directory))
-    return [Job("newest", job.name, prefix + job.command, directory=job.directory) for job in jobs]
+        jobs.append(Job("soak-newest", name, [*e2e.command, "--exact", name], directory=e2e.directory))
+    return [Job("soak-newest", job.name, prefix + job.command, directory=job.directory) for job in jobs]
 
 
 def simulations() -> list[Job]:
@@ -132,12 +132,29 @@ def simulations() -> list[Job]:
     ]
 
 
-def listed_by(tool: str) -> list[Job]:
-    listing = [f"tools/{tool}", "--names"]
+def soak_e2e() -> list[Job]:
+    program = programs()["e2e/e2e"]
+    names = tests_of(program, "::soak_", "--skip=life::", "--skip=_on_19")
+    return [Job("soak-e2e", name, [*program.command, "--exact", name], directory=program.directory) for name in names]
+
+
+def soak_life() -> list[Job]:
+    program = programs()["e2e/e2e"]
+    (name,) = tests_of(program, "life::soak_")
+    jobs = []
+    for seed in (1, 2, 3):
+        command = ["env", f"TANIST_E2E_SEED={seed}", *program.command, "--exact", name]
+        jobs.append(Job("soak-life", f"{name}, seed {seed}", command, directory=program.directory))
+    return jobs
+
+
+def listed_by(step: str, tool: str, *options: str) -> list[Job]:
+    command = [f"tools/{tool}", *options]
+    listing = [*command, "--names"]
     try:
-        return [Job(tool, f"{tool}/{name}", [f"tools/{tool}", name]) for name in lines_of(listing)]
+        return [Job(step, f"{tool}/{name}", [*command, name]) for name in lines_of(listing)]
     except subprocess.CalledProcessError:
-        return [shell(tool, shlex.join(listing), f"{shlex.join(listing)}; exit 1")]
+        return [shell(step, shlex.join(listing), f"{shlex.join(listing)}; exit 1")]
 
 
 def scripts(step: str, *paths: str | Path) -> list[Job]:
@@ -160,12 +177,16 @@ STEPS: dict[str, Callable[[], list[Job]]] = {
     "e2e": lambda: end_to_end("e2e", lambda name: not name.startswith(("failover::", "upgrade::"))),
     "differential": differential,
     "drivers": lambda: scripts("drivers", "tools/drivers", "tools/patroni-api"),
-    "rds": lambda: listed_by("rds"),
+    "rds": lambda: listed_by("rds", "rds"),
     "dashboard": lambda: scripts("dashboard", "tools/dashboard"),
-    "handbook": lambda: listed_by("handbook"),
+    "handbook": lambda: listed_by("handbook", "handbook"),
     "tools": lambda: scripts("tools", "tools/chart", *sorted(Path("tests/tools").iterdir())),
-    "newest": newest,
+    "soak-newest": newest,
+    "soak-e2e": soak_e2e,
+    "soak-life": soak_life,
+    "soak-guides": lambda: listed_by("soak-guides", "handbook", "--soak"),
+    "soak-rds": lambda: listed_by("soak-rds", "rds", "--soak"),
 }
-SOAK = ["newest"]
+SOAK = [step for step in STEPS if step.startswith("soak-")]
 CORE = ["simulator", "tests", "failover"]
 WITHOUT_BUILD = {"lint", "simulator", "rustdoc", "simulations"}
