@@ -77,16 +77,18 @@ async fn check_delay_suspends_copying(cluster: &TestCluster, leader: &PlannedNod
          JOIN pg_stat_replication ON pid = active_pid WHERE slot_name LIKE '%{name}%'"
     );
     let has_worker = "SELECT count(*) > 0 FROM pg_stat_activity WHERE backend_type = 'slotsync worker'";
-    for (delay, expected) in [("1h", "f"), ("0", "t")] {
+    let set_delay = async |delay: &str, expected: &str| {
         tanist(cluster, &["member", "set", name, "--delay", delay]);
-        wait_until(
-            || local_sql(cluster, leader, &holds_back_vacuum) == expected,
-            "the feedback to follow the delay",
-        )
-        .await;
-        wait_until(|| local_sql(cluster, &standby, has_worker) == expected, "the worker to follow the delay")
+        wait_until(|| local_sql(cluster, leader, &holds_back_vacuum) == expected, "the change of feedback")
             .await;
-    }
+        wait_until(|| local_sql(cluster, &standby, has_worker) == expected, "the change of the worker").await;
+    };
+    set_delay("1h", "f").await;
+    let marker = cluster.stage.plan.node_dir(&standby).join("pgdata/pg_replslot/cdc/tanist.abandoned");
+    wait_until(|| marker.exists(), "the agent to abandon the copy").await;
+    tanist(cluster, &["restart", name]);
+    assert_eq!(local_sql(cluster, &standby, "SELECT count(*) FROM pg_replication_slots WHERE synced"), "0");
+    set_delay("0", "t").await;
     cluster.whole().await;
 }
 

@@ -32,6 +32,8 @@ pub const SYNC_CONF: &str = "tanist.sync.conf";
 pub const UPSTREAM_CONF: &str = "tanist.upstream.conf";
 /// An empty marker in the directory of a logical slot that Tanist copies. Dropping the slot removes it.
 pub const SHARED_SLOT: &str = "tanist.shared";
+/// An empty marker in the directory of a slot that PostgreSQL synchronized until the standby was delayed.
+pub(crate) const ABANDONED_SLOT: &str = "tanist.abandoned";
 /// The promotion trigger file, relative to the data directory, for versions that support one.
 pub const TRIGGER_FILE: &str = "tanist.promote";
 /// The name of the directory in which a new clone is staged on each volume.
@@ -149,9 +151,13 @@ impl NodeDir {
 
     /// The directories of the slots marked with `SHARED_SLOT`; empty if they cannot be read.
     pub fn shared_slots(&self) -> impl Iterator<Item = PathBuf> {
+        self.slots_with(SHARED_SLOT)
+    }
+
+    pub(crate) fn slots_with(&self, marker: &'static str) -> impl Iterator<Item = PathBuf> {
         let all = std::fs::read_dir(self.slot("")).into_iter().flatten().flatten();
         all.map(|slot| slot.path())
-            .filter(|slot| slot.extension().is_none() && slot.join(SHARED_SLOT).exists())
+            .filter(move |slot| slot.extension().is_none() && slot.join(marker).exists())
     }
 }
 

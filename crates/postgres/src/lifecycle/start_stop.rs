@@ -127,6 +127,7 @@ impl Lifecycle {
             // A fenced server may still hold its memory and its port.
             self.pg.site.guard.kill_tree().await?;
             self.slot_copies.remove_slots_unless_logical()?;
+            self.slot_copies.remove_abandoned_slots()?;
             self.prepare_directory(&self.pg.site.dir)?;
             let (pgdata, owner) = (self.pg.site.dir.pgdata(), self.pg.site.run_as);
             let restored = off_loop(move || {

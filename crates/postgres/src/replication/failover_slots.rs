@@ -14,6 +14,7 @@ use os::sync::Mutex;
 
 use crate::error::{Error, Result};
 use crate::instance::Instance;
+use crate::layout::ABANDONED_SLOT;
 use crate::quote::literal;
 use crate::settings::ConfigManager;
 
@@ -23,6 +24,7 @@ const ORIGINALS: &str = "SELECT slot_name FROM pg_replication_slots WHERE slot_t
     AND confirmed_flush_lsn IS NOT NULL AND invalidation_reason IS NULL";
 const COPIES: &str = "SELECT slot_name FROM pg_replication_slots WHERE synced AND NOT temporary \
     AND invalidation_reason IS NULL";
+const SYNCED: &str = "SELECT slot_name FROM pg_replication_slots WHERE synced AND NOT temporary";
 /// Slots left from when this server was primary: a slot created on a standby cannot have `failover`.
 const LEFTOVERS: &str = "SELECT slot_name FROM pg_replication_slots \
     WHERE failover AND NOT synced AND NOT active AND pg_is_in_recovery()";
@@ -92,6 +94,10 @@ impl FailoverSlots {
         }
         if !self.pg.config().may_copy_slots() {
             self.forget_unsynced_slots();
+            for name in sql.column("list its logical slots", SYNCED).await? {
+                let marker = self.pg.site.dir.slot(&name).join(ABANDONED_SLOT);
+                durable::replace_if_changed(&marker, b"", self.pg.site.run_as)?;
+            }
             return Ok(());
         }
         let copies = sql.column("list its logical slots", COPIES).await?;

@@ -18,7 +18,7 @@ use tokio_postgres::SimpleQueryRow;
 
 use crate::error::{Error, Result};
 use crate::instance::Instance;
-use crate::layout::{SHARED_SLOT, remove_tree};
+use crate::layout::{ABANDONED_SLOT, SHARED_SLOT, remove_tree};
 use crate::settings::ConfigManager;
 use crate::sql::{SqlConnection, read, text};
 
@@ -241,6 +241,18 @@ impl SlotCopies {
             tracing::warn!(slot = %slot.display(), "dropping a logical slot because wal_level was lowered");
             rename(slot.clone(), slot.with_extension("tmp"))
         })
+    }
+
+    /// Removes the copies that a delayed standby no longer synchronizes. Call this before starting the server,
+    /// because a running standby refuses to drop them.
+    pub(crate) fn remove_abandoned_slots(&self) -> Result<()> {
+        if !self.pg.config().may_copy_slots() {
+            for slot in self.pg.site.dir.slots_with(ABANDONED_SLOT) {
+                tracing::info!(slot = %slot.display(), "dropping the copy of a logical slot on a delayed standby");
+                rename(slot.clone(), slot.with_extension("tmp"))?;
+            }
+        }
+        Ok(())
     }
 
     fn place(&self, slot: &LogicalSlot) -> Result<()> {
