@@ -18,6 +18,7 @@ pub(crate) mod paths;
 pub(crate) mod periodic;
 pub(crate) mod random;
 pub(crate) mod requester;
+pub(crate) mod restart;
 pub(crate) mod sizing;
 pub(crate) mod snapshot;
 pub(crate) mod timer;

@@ -16,6 +16,7 @@ use store::{Store, embedded};
 
 use super::retired_store::{copy, retire};
 use crate::base::member_lock::MemberLock;
+use crate::base::restart::restart_agent;
 use crate::base::{build, paths};
 use crate::rpc::{self, PeerCall};
 
@@ -90,7 +91,7 @@ pub async fn create_store(
     tracing::warn!(generation, "created a new state store at an operator's request; restarting the agent");
     tokio::spawn(async {
         tokio::time::sleep(EXIT_DELAY).await;
-        std::process::exit(0);
+        restart_agent();
     });
     Ok(())
 }

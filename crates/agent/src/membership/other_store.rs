@@ -16,6 +16,7 @@ use host_config::HostConfig;
 use store::Store;
 
 use super::retired_store::RetiredStore;
+use crate::base::restart::restart_agent;
 use crate::base::{clock, paths};
 
 /// The minimum interval between kills of the server while a conflict between stores persists.
@@ -98,7 +99,7 @@ impl ReportFilter {
                 tracing::error!(%why, "could not move the replaced state store aside");
             }
             // The restarted agent repeats any step that failed.
-            std::process::exit(0);
+            restart_agent();
         });
     }
 

@@ -17,6 +17,7 @@ use store::Store;
 
 use super::join::{self, JoinRequest, JoinResponse, is_gone};
 use super::retired_store::{RetiredStore, retire};
+use crate::base::restart::restart_agent;
 use crate::base::snapshot::SharedSnapshot;
 use crate::base::{build, paths};
 
@@ -35,7 +36,7 @@ pub async fn watch_membership(config: HostConfig, peers: Peers, store: Store, sh
                  new member"
             );
             match RetiredStore::retire_for_rejoin(&config, &store.state()) {
-                Ok(()) => std::process::exit(0),
+                Ok(()) => restart_agent(),
                 Err(why) => tracing::error!(%why, "could not move the diverged state store aside"),
             }
         }
@@ -64,7 +65,7 @@ pub async fn watch_membership(config: HostConfig, peers: Peers, store: Store, sh
             retire(&paths::store_dir(&config)).map_err(|e| e.to_string())
         };
         match aside {
-            Ok(()) => std::process::exit(0),
+            Ok(()) => restart_agent(),
             Err(why) => tracing::error!(%why, "could not move the removed member's state store aside"),
         }
     }
