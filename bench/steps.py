@@ -16,7 +16,7 @@ FAILURE = (("detection, new term stored", "new agent", "started action=Recruit")
 TAKEOVER = (
     ("recruitment", "new agent", "done action=Recruit"),
     ("election stored", "new agent", "started action=Promote"),
-    ("promotion prepared", "new agent", "promoting PostgreSQL"),
+    ("promotion prepared", "new agent", "promoting PostgreSQL way="),
     ("remaining replay", "new server", "redo done|redo is not required"),
     ("promotion", "new agent", "done action=Promote"),
     ("standby attached", "new server", "is now a candidate for quorum"),

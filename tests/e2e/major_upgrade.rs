@@ -210,13 +210,15 @@ fn soak_return_to_the_old_version_resumes_after_members_are_killed() {
         let programs = altered_programs(&cluster, &new, "postgres", script);
         // The source comes first, and then its partner.
         for (task, victims) in
-            ["Retract", "Uninstall"].into_iter().flat_map(|task| [(task, 0..1), (task, 1..2), (task, 0..3)])
+            ["stopping the new version for a rollback", "restoring the previous data directory"]
+                .into_iter()
+                .flat_map(|task| [(task, 0..1), (task, 1..2), (task, 0..3)])
         {
             let (stock, primary) = (Stock::read(&cluster).await, cluster.leader().await);
             let mut members: Vec<_> = cluster.stage.plan.data_nodes().collect();
             members.sort_by_key(|node| node.name != primary.name);
             let log = cluster.stage.plan.node_dir(members[victims.start]).join("tanist.log");
-            let begun = || fs::read_to_string(&log).unwrap().matches(&format!("task: {task}")).count();
+            let begun = || fs::read_to_string(&log).unwrap().matches(&format!("{task}: started")).count();
             let (before, mut command) = (begun(), upgrade(&cluster, &programs));
             let upgrading = std::thread::spawn(move || command.output().unwrap());
             wait_until(|| begun() > before, task).await;
