@@ -1,6 +1,7 @@
 //! Tests hosts that form a cluster from environment variables alone, with killed processes, wiped disks and
 //! invalid input.
 
+mod absence;
 mod changes;
 mod proxies;
 mod volumes;

@@ -107,6 +107,9 @@ pub struct Report {
     /// Present if this member is configured to send notifications.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notified: Option<Box<Notified>>,
+    /// The sender's peer address at `revision_seen`, for members whose cluster state is older.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
 }
 
 impl Report {
@@ -172,6 +175,7 @@ impl Report {
             known_history: None,
             jobs: Vec::new(),
             notified: None,
+            address: None,
             abbreviation: None,
         }
     }

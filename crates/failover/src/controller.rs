@@ -265,6 +265,7 @@ impl Controller {
             known_history: None,
             jobs: Vec::new(),
             notified: None,
+            address: None,
             abbreviation: None,
         }
     }

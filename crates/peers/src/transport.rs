@@ -125,12 +125,18 @@ impl Peers {
 
     /// Opens and closes outgoing connections to match `peers`, which maps members to addresses.
     pub fn set_peers(&self, peers: &BTreeMap<NodeId, String>) {
+        self.connections.lock().retain(|node, connection| peers.get(node) == Some(&connection.address));
+        for (node, address) in peers {
+            self.add_peer(node, address);
+        }
+    }
+
+    /// Connects to `node` at `address`, until `set_peers` decides otherwise.
+    pub fn add_peer(&self, node: &NodeId, address: &str) {
         let mut connections = self.connections.lock();
-        connections.retain(|node, connection| peers.get(node) == Some(&connection.address));
-        for (node, address) in peers.iter().filter(|(_, a)| !a.is_empty()) {
-            connections
-                .entry(node.clone())
-                .or_insert_with(|| PeerConnection::open(&self.identity, node, address));
+        if !address.is_empty() && connections.get(node).is_none_or(|connection| connection.address != address)
+        {
+            connections.insert(node.clone(), PeerConnection::open(&self.identity, node, address));
         }
     }
 

@@ -10,6 +10,7 @@ use super::snapshot::Snapshot;
 
 pub(crate) fn send(peers: &Peers, report: &mut Report, snapshot: &Snapshot) {
     report.known_history = known_prefix(snapshot);
+    report.address = snapshot.state.member(&report.member).map(|member| member.addresses.peers.clone());
     // The members usually know the same, so that one message serves them all.
     let mut last: Option<(Option<HistoryPrefix>, Bytes)> = None;
     peers.send_to_each(FrameKind::Report, |node| {

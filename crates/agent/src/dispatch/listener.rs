@@ -8,7 +8,7 @@ use cluster::NodeId;
 use cluster::report::Report;
 use failover::ControllerEvent;
 use host_config::HostConfig;
-use peers::FrameKind as MessageKind;
+use peers::{FrameKind as MessageKind, Peers};
 use store::Store;
 use store::embedded::RaftInbox;
 use tokio::sync::{mpsc, oneshot};
@@ -17,8 +17,8 @@ use super::calls::Dispatcher;
 use super::{hba, verifier};
 use crate::base::heartbeat;
 use crate::base::snapshot::SharedSnapshot;
-use crate::membership::join;
 use crate::membership::other_store::ReportFilter;
+use crate::membership::{follow, join};
 use crate::wal_transfer;
 use crate::wal_transfer::staged::ChunkRequest;
 
@@ -32,7 +32,9 @@ pub(crate) async fn serve_peers(
     events: mpsc::UnboundedSender<ControllerEvent>,
 ) {
     let filter = ReportFilter::new(&config, store.clone(), dispatcher.context.local.site().guard.clone());
-    let mut reports = HeartbeatReceiver { filter, events, parse_errors: BTreeMap::new() };
+    let peers = dispatcher.context.peers.clone();
+    let mut reports =
+        HeartbeatReceiver { filter, peers, store: store.clone(), events, parse_errors: BTreeMap::new() };
     let config = Arc::new(config);
     while let Some(message) = incoming.recv().await {
         let (from, body) = (message.from, message.body);
@@ -100,6 +102,8 @@ fn reply(to: Option<oneshot::Sender<Bytes>>, answer: impl Future<Output = Bytes>
 
 struct HeartbeatReceiver {
     filter: ReportFilter,
+    peers: Peers,
+    store: Store,
     events: mpsc::UnboundedSender<ControllerEvent>,
     /// The last parse error for each member's reports.
     parse_errors: BTreeMap<NodeId, String>,
@@ -109,7 +113,11 @@ impl HeartbeatReceiver {
     fn take(&mut self, from: &NodeId, body: &[u8], shared: &SharedSnapshot) {
         match serde_json::from_slice::<Report>(body) {
             Ok(mut report) if report.member.node == *from => {
-                if self.filter.admits(&report) && heartbeat::expand(&mut report, &shared.snapshot()) {
+                if !self.filter.admits(&report) {
+                    return;
+                }
+                follow::connect_if_ahead(&self.peers, &self.store.state(), &report);
+                if heartbeat::expand(&mut report, &shared.snapshot()) {
                     let _ = self.events.send(ControllerEvent::Report(Box::new(report)));
                 }
             }

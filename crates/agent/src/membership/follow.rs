@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster::command::{Member, MemberState};
-use cluster::{ClusterState, NodeId};
+use cluster::{ClusterState, NodeId, Report};
 use host_config::HostConfig;
 use host_config::address_book::{self, AddressBook};
 use os::durable;
@@ -18,11 +18,17 @@ use crate::{backups, standby_cluster};
 pub(crate) async fn follow_members(store: Store, peers: Peers, local: Arc<LocalServer>, config: HostConfig) {
     let (mut state, mut health) = (store.watch(), store.watch_health());
     let (mut book, mut level) = (config.address_book(), level::recorded(&config));
+    let mut connected_for = None;
     loop {
         let now = state.borrow_and_update().clone();
         let voters = health.borrow_and_update().voters.clone();
         if now.exists() {
-            peers.set_peers(&others(&now, &config.name, &voters));
+            // A Raft election alone must not close the connections of `connect_if_ahead`, which carry the votes.
+            let wanted = (now.revision, others(&now, &config.name, &voters));
+            if connected_for.as_ref() != Some(&wanted) {
+                peers.set_peers(&wanted.1);
+                connected_for = Some(wanted);
+            }
             local.pg.set_member(now.member_id(&config.name).filter(|id| id.incarnation > 0));
             let mut server = local.pg.config();
             server.members = now.member_count();
@@ -55,6 +61,16 @@ pub(crate) async fn follow_members(store: Store, peers: Peers, local: Arc<LocalS
         if changed.is_err() {
             return;
         }
+    }
+}
+
+/// Connects to the sender of a heartbeat if its cluster state is newer. It may have joined or moved while this member
+/// was absent, and as a Raft leader or candidate it needs replies before it can bring this member up to date.
+pub(crate) fn connect_if_ahead(peers: &Peers, state: &ClusterState, report: &Report) {
+    if report.revision_seen > state.revision
+        && let Some(address) = &report.address
+    {
+        peers.add_peer(&report.member.node, address);
     }
 }
 

@@ -465,6 +465,7 @@ fn report() -> Report {
         progress: Some(Progress { what: "clone".into(), percent: Some(40), detail: "4 of 10 GB".into() }),
         known_history: prefix,
         jobs: vec![Progress { what: "backup".into(), percent: Some(7), detail: "copying files".into() }],
+        address: Some("db1:8009".into()),
         notified: Some(Box::new(cluster::report::Notified {
             sequence: 2,
             open: [("TAN0612".into(), "n2".into())].into(),
