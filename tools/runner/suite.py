@@ -55,14 +55,15 @@ def tests_of(program: Job, *filters: str) -> list[str]:
     return [line.removesuffix(": test") for line in lines_of([*program.command, "--list", "--format=terse", *filters])]
 
 
-def end_to_end(step: str, is_wanted: Callable[[str], bool]) -> list[Job]:
+def e2e_jobs(step: str, *filters: str) -> list[Job]:
     program = programs()["e2e/e2e"]
-    jobs = []
+    names = tests_of(program, *filters)
+    return [Job(step, name, [*program.command, "--exact", name], directory=program.directory) for name in names]
+
+
+def end_to_end(step: str, is_wanted: Callable[[str], bool]) -> list[Job]:
     # The tests of majors.rs and those named soak_* belong to `make soak`.
-    for name in tests_of(program, "--skip=majors::", "--skip=::soak_"):
-        if is_wanted(name):
-            jobs.append(Job(step, name, [*program.command, "--exact", name], directory=program.directory))
-    return jobs
+    return [job for job in e2e_jobs(step, "--skip=majors::", "--skip=::soak_") if is_wanted(job.name)]
 
 
 def by_module(program: Job) -> list[Job]:
@@ -116,9 +117,7 @@ def newest() -> list[Job]:
     prefix = ["env", f"TANIST_TEST_PG_BIN={postgresql}", f"PATH={debian}/tanist/bin:{os.environ['PATH']}"]
     prefix.append("TANIST_DIFFERENTIAL_SEEDS=1..1001")
     jobs = [programs()[name] for name in NEWEST_PROGRAMS]
-    e2e = programs()["e2e/e2e"]
-    for name in tests_of(e2e, "--skip=::soak_", *NEWEST_TESTS) + tests_of(e2e, "_on_19"):
-        jobs.append(Job("soak-newest", name, [*e2e.command, "--exact", name], directory=e2e.directory))
+    jobs += e2e_jobs("soak-newest", "--skip=::soak_", *NEWEST_TESTS) + e2e_jobs("soak-newest", "_on_19")
     return [Job("soak-newest", job.name, prefix + job.command, directory=job.directory) for job in jobs]
 
 
@@ -132,19 +131,12 @@ def simulations() -> list[Job]:
     ]
 
 
-def soak_e2e() -> list[Job]:
-    program = programs()["e2e/e2e"]
-    names = tests_of(program, "::soak_", "--skip=life::", "--skip=_on_19")
-    return [Job("soak-e2e", name, [*program.command, "--exact", name], directory=program.directory) for name in names]
-
-
 def soak_life() -> list[Job]:
-    program = programs()["e2e/e2e"]
-    (name,) = tests_of(program, "life::soak_")
+    (test,) = e2e_jobs("soak-life", "life::soak_")
     jobs = []
     for seed in (1, 2, 3):
-        command = ["env", f"TANIST_E2E_SEED={seed}", *program.command, "--exact", name]
-        jobs.append(Job("soak-life", f"{name}, seed {seed}", command, directory=program.directory))
+        command = ["env", f"TANIST_E2E_SEED={seed}", *test.command]
+        jobs.append(Job(test.step, f"{test.name}, seed {seed}", command, directory=test.directory))
     return jobs
 
 
@@ -182,7 +174,7 @@ STEPS: dict[str, Callable[[], list[Job]]] = {
     "handbook": lambda: listed_by("handbook", "handbook"),
     "tools": lambda: scripts("tools", "tools/chart", *sorted(Path("tests/tools").iterdir())),
     "soak-newest": newest,
-    "soak-e2e": soak_e2e,
+    "soak-e2e": lambda: e2e_jobs("soak-e2e", "::soak_", "--skip=life::", "--skip=_on_19"),
     "soak-life": soak_life,
     "soak-guides": lambda: listed_by("soak-guides", "handbook", "--soak"),
     "soak-rds": lambda: listed_by("soak-rds", "rds", "--soak"),
