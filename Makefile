@@ -24,9 +24,10 @@ SOAK_STEP = $(DISK) KEEP_GOING=1 tools/test $(@:run-%=%)
 help: ## show this list
 	@sed -n 's/^run-//; s/^\([a-z0-9-]*\):.*## /  make \1\t/p' $(firstword $(MAKEFILE_LIST)) | expand -t 25
 
+# This is usually a first build, which incremental compilation only slows down.
 demo: ## run a local cluster under load through a switchover, a crash and a host failure
 	@tools/install demo
-	cargo run --locked --package tanist -- demo $(ARGS)
+	CARGO_INCREMENTAL=$(or $(CARGO_INCREMENTAL),0) cargo run --locked --package tanist -- demo $(ARGS)
 
 check: ## check formatting, lints and house rules, and run the tests of the pure crates and the simulator
 	@tools/check

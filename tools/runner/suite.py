@@ -16,6 +16,8 @@ WRAPPER = "tools/rustc-optimize" if os.environ.get("OPTIMIZE") == "1" else "tool
 PACKAGES = (
     "--locked --workspace --exclude sim --exclude model --features tanist/aws --config .cargo/test-build.toml"
     f""" --config 'build.rustc-workspace-wrapper="{WRAPPER}"'"""
+    # The tests of `route` compute for minutes without optimization.
+    " --config profile.dev.package.route.opt-level=1 --config profile.dev.package.wire.opt-level=1"
 )
 BUILD = f"cargo build --all-targets {PACKAGES}"
 # Built separately: they need optimization, and turn on the deliberate faults of `cluster`.
