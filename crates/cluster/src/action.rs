@@ -25,7 +25,7 @@ pub enum Action {
     StartDisconnected,
     /// Kill all server processes, then durably resign as the primary of `term`, the last term this member
     /// won.
-    #[display("fencing PostgreSQL, the primary of term {}", term.0)]
+    #[display("fencing PostgreSQL in term {}", term.0)]
     Fence { term: Term },
     /// Durably promise to ignore primaries older than `term`, stop acknowledging WAL, then read the WAL
     /// position.
