@@ -55,6 +55,7 @@ mod wal_witness;
 
 pub use base::error::StartError;
 pub use base::paths::{guard_socket, pgdata, server_dir};
+pub use base::restart::restart_agent;
 pub use membership::join::{JoinRequest, JoinResponse};
 pub use security::token;
 pub use setup::{host, mounts, preflight};

@@ -47,8 +47,7 @@ fn exit_if_changed(config: &HostConfig, file: &Path) {
         };
         if HostConfig::load(file).is_ok_and(is_changed) {
             tracing::info!("the declaration has changed; restarting the agent");
-            guard::log::wait_until_written();
-            std::process::exit(0);
+            agent::restart_agent();
         }
         std::thread::sleep(DECLARATION_POLL);
     }
