@@ -4,6 +4,7 @@
 //! report of a failed `archive_command`.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,8 +95,15 @@ impl Scrubber {
         for entry in passwords.into_iter().flatten().flatten() {
             scrubber.add_file(&entry.path());
         }
+        let mut user_lists = BTreeSet::new();
         for settings in state.old_settings.iter().map(|old| &old.settings).chain([&state.settings]) {
             scrubber.add_settings(settings);
+            user_lists.extend(settings.proxy.get("auth.file"));
+        }
+        for value in user_lists {
+            if let Ok(toml::Value::String(path)) = value.parse() {
+                scrubber.add_user_list(Path::new(&path));
+            }
         }
         let is_name = |word: &str| {
             TERMS.contains(&word)
@@ -117,14 +125,9 @@ impl Scrubber {
             self.add_words(rule.split_once('=').unwrap_or_default().1);
         }
         self.add_named_files(&mut json!(settings.backup));
-        if let Some(value) = settings.proxy.get("auth.file")
-            && let Ok(toml::Value::String(path)) = value.parse()
-        {
-            self.add_user_list(Path::new(&path));
-        }
     }
 
-    /// Each line has a name and a password, both in double quotes.
+    /// Each line has a name and a password, both in double quotes. Unlike a proxy, this tolerates invalid lines.
     fn add_user_list(&mut self, path: &Path) {
         for line in text_of(path).lines() {
             self.words.extend(line.split('"').skip(3).map(|part| part.trim().to_string()));
