@@ -27,6 +27,10 @@ fn returning_member_forms_a_majority_with_one_that_joined_in_its_absence() {
         hosts.signal(0, Signal::SIGKILL);
         hosts.start(2, &[]);
         wait_until(|| hosts.holds(3, "SELECT NOT pg_is_in_recovery()"), "a failover").await;
-        hosts.wait_until_logged(2, "starting replication from db3").await;
+        // db3 was cloned after db2 stopped, so commits wait until db2 is cloned too.
+        hosts.wait_until_logged(2, "lacks WAL that this standby needs").await;
+        wait_until(|| hosts.status(2).is_some_and(|status| status.writable), "a writable primary").await;
+        assert!(hosts.holds(3, "INSERT INTO kept TABLE kept RETURNING *"));
+        wait_until(|| hosts.holds(2, "SELECT count(*) = 2 FROM kept"), "both rows on the standby").await;
     });
 }

@@ -104,6 +104,21 @@ impl ActionContext {
         self.catch_up_from_archive(term, params).await;
     }
 
+    /// Whether the server at `address` is known to lack WAL that this standby needs and cannot get elsewhere.
+    pub(super) async fn is_wal_missing_on(&self, address: &str) -> bool {
+        // It is normal for a delayed standby not to stream for days.
+        let is_delayed = self.view.state().members.get(&self.view.me()).is_some_and(|m| m.tags.delay_s > 0);
+        if is_delayed || self.replica_methods().has_archive() {
+            return false;
+        }
+        let Ok(Some(segment)) = self.local.rebuilder.segment_missing_on(address).await else { return false };
+        tracing::warn!(
+            segment,
+            "{address} lacks WAL that this standby needs, and this host reads no archive"
+        );
+        true
+    }
+
     pub(crate) async fn catch_up_from_archive(&self, term: Term, params: CloneParams<'_>) {
         if let Err(why) = self.local.rebuilder.catch_up(term, params, |p| self.report_progress(p)).await {
             tracing::warn!(%why, "the standby could not catch up from the WAL archive");

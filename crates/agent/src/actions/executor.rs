@@ -130,13 +130,7 @@ impl ActionContext {
                 self.persist(|v| v.last_rule_seen = Some((*term, *rule_number, to.clone())))?;
                 return self.local.sync.change_rule(from, to).await.map(ActionOutcome::Proven);
             }
-            Action::Follow { term, leader, restart } => {
-                if *restart {
-                    tracing::warn!("restarting PostgreSQL because it receives no WAL from {leader}");
-                    self.local.lifecycle.stop_and_cut_off().await?;
-                }
-                self.follow(*term, leader).await?;
-            }
+            Action::Follow { term, leader, restart } => return self.attach(*term, leader, *restart).await,
             Action::Restart { pid, term, leader } => {
                 let (snapshot, me) = (self.shared.snapshot(), self.view.me());
                 slot_copies::before_restart(&self.local, &self.peers, &snapshot, &me).await;
@@ -382,6 +376,20 @@ impl ActionContext {
     async fn upstream_address(&self, upstream: &MemberId) -> Result<String> {
         let address = self.view.postgres_address(upstream)?;
         Ok(if self.resolves_upstream { peers::dns::resolvable(address).await } else { address })
+    }
+
+    /// Performs `Action::Follow`. If an earlier attempt did not start a stream, also looks for the cause.
+    async fn attach(&self, term: Term, leader: &MemberId, restart: bool) -> Result<ActionOutcome> {
+        let is_repeated = self.local.follower.follows_in(term);
+        if restart {
+            tracing::warn!("restarting PostgreSQL because it receives no WAL from {leader}");
+            self.local.lifecycle.stop_and_cut_off().await?;
+        }
+        self.follow(term, leader).await?;
+        if is_repeated && self.is_wal_missing_on(&self.upstream_address(leader).await?).await {
+            return Ok(ActionOutcome::WalMissing);
+        }
+        Ok(ActionOutcome::Done)
     }
 
     async fn follow(&self, term: Term, leader: &MemberId) -> Result<()> {

@@ -32,8 +32,8 @@ pub(crate) const STUCK_LIMIT: Duration = Duration::from_secs(3);
 /// Replaces `STUCK_LIMIT` for a standby that has already streamed in this term. It is longer because the
 /// network is the likely cause, and a restart would end the standby's queries.
 const INTERRUPTED_LIMIT: Duration = Duration::from_secs(30);
-/// A running standby that reaches the primary but cannot stream for this long is re-cloned. The usual cause
-/// is that the primary has removed the WAL that it needs.
+/// A running standby that reaches the primary but cannot stream for this long is re-cloned. If the WAL
+/// that it needs is known to be missing, `STUCK_LIMIT` applies instead.
 pub(crate) const FOLLOW_LIMIT: Duration = Duration::from_secs(45);
 /// Replaces `FOLLOW_LIMIT` right after a clone, when another clone is unlikely to help.
 const CLONED_FOLLOW_LIMIT: Duration = Duration::from_secs(600);
@@ -235,9 +235,22 @@ pub fn stranded_by<'a>(view: &View<'a>) -> Option<&'a MemberId> {
     let reached = view.me.leader_alive.is_some_and(|t| view.now.since(t) < view.failure_timeout());
     let observed = view.leader_leading().is_some();
     let cloned = view.me.rebuilt == view.term() && !view.me.rewound;
-    let limit = if cloned { CLONED_FOLLOW_LIMIT } else { FOLLOW_LIMIT } + view.added_failure_timeout();
+    let limit = if cloned {
+        CLONED_FOLLOW_LIMIT + view.added_failure_timeout()
+    } else if waits_in_vain(view) {
+        STUCK_LIMIT
+    } else {
+        FOLLOW_LIMIT + view.added_failure_timeout()
+    };
     let stranded = reached && observed && view.server().is_some_and(|s| lacks_wal_for(view, s, limit));
     view.other_leader().filter(|_| stranded && !view.timers.link.is_lossy(view.now))
+}
+
+/// Whether only a clone can help. A cascading standby may still get the WAL from its upstream, and a delayed
+/// one is useful for its old data.
+fn waits_in_vain(view: &View<'_>) -> bool {
+    let is_ordinary = view.my_member().is_some_and(|m| m.tags.upstream.is_none() && m.tags.delay_s == 0);
+    is_ordinary && view.me.wal_missing_on.as_ref().is_some_and(|on| view.other_leader() == Some(on))
 }
 
 /// Whether the standby has nothing to replay and has received no WAL for `limit` while the primary was up.

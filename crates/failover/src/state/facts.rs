@@ -73,7 +73,9 @@ pub struct LocalState {
     pub restarted: Term,
     /// The newest term in which the server was seen to stream.
     pub streamed: Term,
-    /// The running primary from which the server has received no WAL for `rejoin::FOLLOW_LIMIT`.
+    /// The upstream that the last action found to lack the WAL that the server needs.
+    pub wal_missing_on: Option<MemberId>,
+    /// The running primary from which the server cannot stream; see `rejoin::stranded_by`.
     pub stranded_by: Option<MemberId>,
     /// The number of failed recoveries since the server last kept up with a primary or was rebuilt.
     pub failed_recoveries: u32,
@@ -127,6 +129,8 @@ pub enum ActionOutcome {
     Proven(Lsn),
     /// The upgraded data directory is staged.
     Converted(ShutdownPoint),
+    /// The standby follows its upstream, which lacks the WAL that it needs, and there is no archive.
+    WalMissing,
 }
 
 impl LocalState {
@@ -158,6 +162,7 @@ impl LocalState {
             following: None,
             restarted: Term(0),
             streamed: Term(0),
+            wal_missing_on: None,
             stranded_by: None,
             failed_recoveries: 0,
             repair: Repair::default(),
@@ -234,6 +239,7 @@ impl LocalState {
         }
         if let Some(term) = server.streaming {
             (self.streamed, self.stranded_by, self.restarted) = (term, None, Term(0));
+            self.wal_missing_on = None;
         }
         if server.state == ServerState::Primary || (server.streaming.is_some() && server.replay >= server.end)
         {
@@ -302,6 +308,10 @@ impl LocalState {
             self.cutover.record(*id, task, result);
         }
         self.started = action == Action::StartDisconnected && outcome.is_ok();
+        self.wal_missing_on = match (&action, &outcome) {
+            (Action::Follow { leader, .. }, Ok(ActionOutcome::WalMissing)) => Some(leader.clone()),
+            _ => None,
+        };
         match outcome {
             Ok(outcome) => {
                 self.failures.remove(&kind);

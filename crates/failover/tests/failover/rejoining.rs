@@ -77,6 +77,24 @@ fn reclone_timeout_is_longer_after_a_clone_than_after_a_rewind() {
     assert!(clones(RebuildMethod::Clone, 600_000));
 }
 
+#[test]
+fn missing_wal_shortens_the_wait_only_if_a_clone_of_the_primary_would_help() {
+    let is_stranded = |change: fn(&mut Fixture)| {
+        let mut fixture = without_wal_for(3_000);
+        fixture.me.wal_missing_on = Some(id("n1"));
+        change(&mut fixture);
+        stranded_by(&fixture.view()).is_some()
+    };
+    assert!(is_stranded(|_| {}));
+    assert!(!is_stranded(|f| f.me.wal_missing_on = Some(id("n2"))));
+    assert!(!is_stranded(|f| f.me.rebuilt = Term(1)));
+    assert!(!is_stranded(|f| f.me.not_streaming_since = Some(f.now)));
+    assert!(!is_stranded(|f| f.state.members.get_mut(&node("n3")).expect("a member").tags.delay_s = 60));
+    assert!(!is_stranded(|f| {
+        f.state.members.get_mut(&node("n3")).expect("a member").tags.upstream = Some(node("n2"));
+    }));
+}
+
 fn on_timeline_2(switch: u64) -> Lineage {
     Lineage { ancestors: vec![Branch { timeline: Timeline(1), end: Lsn(switch) }], timeline: Timeline(2) }
 }

@@ -16,6 +16,7 @@ use cluster::{Lineage, Lsn, Term, Timeline};
 use os::durable;
 use wal::control_file::ControlFile;
 use wal::page::WalFormat;
+use wal::segment::Segment;
 use wal::{WalPosition, history, page};
 
 use crate::archive::fetch::{fetch, file_name};
@@ -24,7 +25,7 @@ use crate::command::watched::progress;
 use crate::config::replica::ReplicaMethods;
 use crate::error::{Error, Result};
 use crate::rebuild::{CloneParams, Rebuilder};
-use crate::replication::remote_wal::{RemoteWal, files_query};
+use crate::replication::remote_wal::{RemoteWal, RemoteWalFiles, files_query};
 
 /// Fetching stays at most this far ahead of replay, so that a large backlog need not fit on the disk.
 const AHEAD_BYTES_MAX: u64 = 128 << 20;
@@ -37,7 +38,26 @@ const FETCHED: &str = "pg_wal/tanist.fetched";
 /// The limit on history files fetched in one search.
 const HISTORIES_MAX: u32 = 1000;
 
+/// The time for listing the upstream's WAL. Most other actions wait meanwhile.
+const LISTING_LIMIT: Duration = Duration::from_secs(2);
+
 impl Rebuilder {
+    /// The name of the segment that this standby needs next, if the server at `address` has only later ones.
+    pub async fn segment_missing_on(&self, address: &str) -> Result<Option<String>> {
+        let form = ControlFile::read(&self.pg.site.dir.pgdata())?.form()?;
+        let files: RemoteWalFiles =
+            self.sources.query_remote_within(address, &files_query(0), LISTING_LIMIT).await?;
+        let segments = files.iter().filter_map(|(name, _)| Segment::from_file_name(name, form.segment_bytes));
+        let oldest = segments.map(|segment| segment.number).min().unwrap_or(0);
+        // This avoids reading the local WAL in the usual case.
+        if form.segment_of(self.pg.replayed().await?.0) >= oldest {
+            return Ok(None);
+        }
+        let own = self.scanner.wal_end().await?;
+        let needed = form.segment_of(own.end.0);
+        Ok((needed < oldest).then(|| file_name(&own.lineage, &form, needed)))
+    }
+
     /// Supplies the running standby with archived WAL until it reaches the oldest segment that its upstream
     /// has.
     pub async fn catch_up(

@@ -3,6 +3,7 @@
 use cluster::election_state::RebuildMethod;
 use cluster::report::ServerState;
 use cluster::{MemberId, Term};
+use failover::ActionOutcome;
 
 use super::{StepResult, done, failed};
 use crate::base::clock::ms;
@@ -54,16 +55,26 @@ impl World {
                 if s.state == ServerState::Empty {
                     return failed("there is no data directory", true);
                 }
+                let is_repeated = s.credential == Some(term);
                 (s.credential, s.upstream) = (Some(term), Some((up, term)));
                 if self.hosts[at].server.runs() {
                     self.sighup(at);
                     self.replay(at);
+                    if is_repeated && self.finds_wal_missing(at, up) {
+                        return StepResult::Done(Ok(ActionOutcome::WalMissing));
+                    }
                     return done();
                 }
                 StepResult::Step(0)
             }
             _ => self.start(at, step > 3),
         }
+    }
+
+    fn finds_wal_missing(&self, at: HostIndex, up: HostIndex) -> bool {
+        self.hosts[at].server.has_any(&[Obstacle::Gap])
+            && self.hosts[up].server.works(Process::Postmaster)
+            && self.network.connects(at, up)
     }
 
     pub(super) fn check_clone(&self, at: HostIndex, leader: &MemberId) -> StepResult {
