@@ -16,12 +16,16 @@ WRAPPER = "tools/rustc-optimize" if os.environ.get("OPTIMIZE") == "1" else "tool
 PACKAGES = (
     "--locked --workspace --exclude sim --exclude model --features tanist/aws --config .cargo/test-build.toml"
     f""" --config 'build.rustc-workspace-wrapper="{WRAPPER}"'"""
-    # The tests of `route` compute for minutes without optimization.
-    " --config profile.dev.package.route.opt-level=1 --config profile.dev.package.wire.opt-level=1"
+    # The tests of `route` compute for minutes. Level 1 would reuse the unoptimized generic code of other crates.
+    " --config profile.dev.package.route.opt-level=2 --config profile.dev.package.wire.opt-level=2"
 )
 BUILD = f"cargo build --all-targets {PACKAGES}"
 # Built separately: they need optimization, and turn on the deliberate faults of `cluster`.
-SIMULATOR_TESTS = "cargo test --locked --profile sim --package sim --package model --no-fail-fast"
+SIMULATOR_TESTS = "cargo test --locked --profile sim --package sim --package model --no-fail-fast" + "".join(
+    # These are large, and a simulation spends little time in them.
+    f" --config profile.sim.package.{name}.opt-level=0"
+    for name in ("clap_builder", "jiff", "protobuf", "schemars")
+)
 BUILDS_RELEASES = "upgrade::each_release_builds_and_runs"
 NEWEST_PROGRAMS = ["postgres/conformance", "postgres/wal", "proxy/differential", "backup/repository"]
 NEWEST_TESTS = ["failover::", "discarded_commits::", "backups::", "pgbouncer", "shared_cluster::", "warming::"]
