@@ -77,17 +77,11 @@ run-soak-fuzz: ## fuzz each parser (FUZZ_SECONDS=300)
 	@tools/fuzz $(or $(FUZZ_SECONDS),300)
 
 run-soak-conformance: ## check the assumptions about PostgreSQL, and the WAL reader, on 16 to 19
-	@tools/install test-all
-	@$(ON_DISK) tools/conformance
-	@bins=$$(tools/postgresql 16) && bins=$$bins:$$(tools/postgresql 17) && bins=$$bins:$$(tools/postgresql 18) && \
-		bins=$$bins:$$(tools/postgresql 19) && TANIST_TEST_PG_BINS="$$bins" $(ON_DISK) cargo test --locked --package postgres --test wal
+	@$(SOAK_STEP)
 
 run-soak-proxy: export TANIST_DIFFERENTIAL_SEEDS = $(or $(WORKLOADS),1..10001)
 run-soak-proxy: ## compare the proxy with a direct connection on random workloads (WORKLOADS=1..10001)
-	@tools/install test-all
-	@$(ON_DISK) cargo test --locked --package proxy --test differential -- --nocapture
-	@bin=$$(tools/postgresql 18) && TANIST_DIFFERENTIAL_BIN="$$bin" \
-		$(ON_DISK) cargo test --locked --package proxy --test differential -- --nocapture
+	@$(SOAK_STEP)
 
 run-soak-applications: ## take Gitea, Synapse, Prefect and a PDO client through a switchover and a failover
 	@tools/install applications
@@ -95,10 +89,7 @@ run-soak-applications: ## take Gitea, Synapse, Prefect and a PDO client through 
 	@$(ON_DISK) tests/applications/run
 
 run-soak-versions: ## run clusters on PostgreSQL 11 to 19
-	@tools/install test-all
-	@$(ON_DISK) tools/versions
-	@bin=$$(tools/postgresql 17) && TANIST_E2E_PG_BIN="$$bin" \
-		$(ON_DISK) cargo test --locked --package e2e -- --test-threads 1 failover:: secrets:: settings:: slots:: operations:: worst::
+	@$(SOAK_STEP)
 
 run-soak-newest: ## test with PostgreSQL 19, and with pgBackRest and PgBouncer from Debian unstable (root)
 	@$(SOAK_STEP)

@@ -43,7 +43,7 @@ pub fn binary() -> PathBuf {
     profile.join("tanist")
 }
 
-/// The PostgreSQL `bin` directory. `tools/versions` sets `TANIST_E2E_PG_BIN` to run the tests on each
+/// The PostgreSQL `bin` directory. `make soak-versions` sets `TANIST_E2E_PG_BIN` to run the tests on each
 /// version.
 pub fn pg_bin() -> PathBuf {
     test_support::pg_bin_from("TANIST_E2E_PG_BIN")

@@ -1,4 +1,4 @@
-//! Behavior that depends on the PostgreSQL major version. `tools/versions` runs these tests on each version.
+//! Behavior that depends on the PostgreSQL major version. `make soak-versions` runs these tests on each.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, symlink};

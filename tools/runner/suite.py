@@ -29,6 +29,9 @@ SIMULATOR_TESTS = "cargo test --locked --profile sim --package sim --package mod
 BUILDS_RELEASES = "upgrade::each_release_builds_and_runs"
 NEWEST_PROGRAMS = ["postgres/conformance", "postgres/wal", "proxy/differential", "backup/repository"]
 NEWEST_TESTS = ["failover::", "discarded_commits::", "backups::", "pgbouncer", "shared_cluster::", "warming::"]
+EVERY_MAJOR_TESTS = ["majors::", "settings::", "metrics::metrics_follow"]
+# From 17, PostgreSQL synchronizes logical slots itself.
+TESTS_ON_17 = ["failover::", "secrets::", "slots::", "operations::", "worst::"]
 
 
 def shell(step: str, name: str, command: str, priority: Priority = Priority.NORMAL) -> Job:
@@ -108,12 +111,39 @@ def crate_tests() -> list[Job]:
     return jobs
 
 
+def on_major(step: str, major: int, job: Job, variable: str = "TANIST_TEST_PG_BIN") -> Job:
+    """Runs a job with `variable` set to the programs of that version, which are downloaded if necessary."""
+    script = f"""
+        bin=$("$0" --any {major})
+        if [ -n "$bin" ]; then {variable}=$bin exec "$@"; fi
+        echo "skipped: install PostgreSQL {major} or micromamba"
+        [ -z "${{TANIST_REQUIRE_ALL:-}}" ]
+    """
+    command = ["bash", "-euc", script, os.path.abspath("tools/postgresql"), *job.command]
+    return Job(step, f"{job.name} on {major}", command, directory=job.directory)
+
+
 def differential() -> list[Job]:
     """The step "tests" runs the same comparison on the installed PostgreSQL."""
-    program = programs()["proxy/differential"]
-    script = 'bin=$(../../tools/postgresql 18) && TANIST_DIFFERENTIAL_BIN=$bin exec "$0"'
-    command = ["bash", "-c", script, *program.command]
-    return [Job("differential", "proxy/differential on 18", command, directory=program.directory)]
+    return [on_major("differential", 18, programs()["proxy/differential"])]
+
+
+def soak_proxy() -> list[Job]:
+    return [on_major("soak-proxy", major, programs()["proxy/differential"]) for major in (15, 18)]
+
+
+def soak_conformance() -> list[Job]:
+    names = ["postgres/conformance", "postgres/wal"]
+    return [on_major("soak-conformance", major, programs()[name]) for major in range(16, 20) for name in names]
+
+
+def soak_versions() -> list[Job]:
+    jobs = []
+    for major in range(11, 20):
+        filters = EVERY_MAJOR_TESTS + TESTS_ON_17 if major == 17 else EVERY_MAJOR_TESTS
+        for job in e2e_jobs("soak-versions", "--skip=::soak_", *filters):
+            jobs.append(on_major(job.step, major, job, "TANIST_E2E_PG_BIN"))
+    return jobs
 
 
 def newest() -> list[Job]:
@@ -179,6 +209,9 @@ STEPS: dict[str, Callable[[], list[Job]]] = {
     "dashboard": lambda: scripts("dashboard", "tools/dashboard"),
     "handbook": lambda: listed_by("handbook", "handbook"),
     "tools": lambda: scripts("tools", "tools/chart", *sorted(Path("tests/tools").iterdir())),
+    "soak-conformance": soak_conformance,
+    "soak-proxy": soak_proxy,
+    "soak-versions": soak_versions,
     "soak-newest": newest,
     "soak-e2e": lambda: e2e_jobs("soak-e2e", "::soak_", "--skip=life::", "--skip=_on_19"),
     "soak-life": soak_life,
