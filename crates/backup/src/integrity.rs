@@ -47,6 +47,8 @@ const SET_ASIDE_MAX: usize = 16;
 struct Findings {
     damaged_segments: BTreeSet<String>,
     valid_backups: BTreeSet<String>,
+    /// The backups that were verified with the second copy of their manifest.
+    read_from_copy: BTreeSet<String>,
     has_summary: bool,
     has_unread_manifest: bool,
     /// The first error, such as a timeout, that does not indicate whether a file is damaged.
@@ -63,7 +65,6 @@ impl Pgbackrest {
         &self,
         pgdata: &Path,
         marker: &Marker,
-
         report: Report<'_>,
     ) -> Result<BTreeSet<String>> {
         report(progress("verify", None, "verifying the files in the repository"));
@@ -138,15 +139,21 @@ impl Pgbackrest {
             true
         })
         .await;
-        let findings = std::mem::take(&mut *findings.lock());
-        match findings.error {
-            Some(why) => Err(Error::Failed("verify", why)),
-            None if findings.has_summary => Ok(findings),
-            None => {
-                ran?;
-                Err(Error::Failed("verify", "it printed no result".into()))
+        let mut findings = std::mem::take(&mut *findings.lock());
+        if let Some(why) = findings.error {
+            return Err(Error::Failed("verify", why));
+        }
+        if !findings.has_summary {
+            ran?;
+            return Err(Error::Failed("verify", "it printed no result".into()));
+        }
+        // Only `verify` accepts the copy of a missing manifest. The next backup or expiry forgets such a backup.
+        for label in &findings.read_from_copy {
+            if !self.has_readable_manifest(label).await? {
+                findings.valid_backups.remove(label);
             }
         }
+        Ok(findings)
     }
 
     async fn repair_histories(
@@ -202,6 +209,9 @@ impl Findings {
         }
         self.has_summary |= line.starts_with("backup: ");
         let message = line.split_once(": ").map_or("", |(_, message)| message);
+        if let Some(label) = message.strip_suffix("/backup.manifest is missing or unusable, using copy") {
+            self.read_from_copy.insert(label.to_string());
+        }
         let is_unreadable = message.starts_with("invalid result") && !reports_damage(message);
         if is_unreadable || line.contains("ERROR: ") && !self.has_summary || line.starts_with("No usable") {
             self.error.get_or_insert_with(|| process::summary(line));

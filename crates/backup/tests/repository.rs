@@ -300,6 +300,7 @@ async fn restore_tests(source: &Source) {
     source.sql("ALTER SYSTEM SET shared_preload_libraries = absent");
     source.tool.backup(&source.node, PORT, BackupStep::Full, 8, Interrupted::Discard, &drop).await.unwrap();
     let catalog = source.tool.catalog(Scope::All).await.unwrap();
+    copy_replaces_a_corrupt_manifest_but_not_a_missing_one(source, &catalog.backups[0].label).await;
     let coverage = catalog.coverage(&catalog.lineage(None));
     let expiry = coverage.expiry(&BackupSettings { keep_full: 1, ..BackupSettings::default() }, None, 0);
     source.tool.expire(&coverage, &expiry).await.unwrap();
@@ -318,4 +319,18 @@ async fn restore_tests(source: &Source) {
     fs::remove_file(files.find(|file| file.file_name().to_string_lossy().starts_with(&name)).unwrap().path())
         .unwrap();
     assert_eq!(source.plan("latest").await, Err(PlanError::MissingWal(name)));
+}
+
+/// `label` is not the newest backup, which pgBackRest would consider to be in progress without its manifest.
+async fn copy_replaces_a_corrupt_manifest_but_not_a_missing_one(source: &Source, label: &str) {
+    let manifest = source.path(&format!("repository/backup/main-1/{label}/backup.manifest"));
+    let (pgdata, marker) = (source.node.pgdata(), source.marker("manifest").await);
+    let original = fs::read(&manifest).unwrap();
+
+    fs::write(&manifest, &original[..original.len() / 2]).unwrap();
+    assert_eq!(source.tool.verify_files(&pgdata, &marker, &drop).await.unwrap(), [].into());
+
+    fs::remove_file(&manifest).unwrap();
+    assert_eq!(source.tool.verify_files(&pgdata, &marker, &drop).await.unwrap(), [label.to_string()].into());
+    durable::replace(&manifest, &original, source.tool.run_as).unwrap();
 }

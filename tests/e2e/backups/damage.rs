@@ -35,10 +35,18 @@ fn backups_still_listed_as_usable_after_file_damage_can_be_restored() {
 }
 
 #[test]
-fn soak_backups_still_listed_as_usable_after_damage_to_any_file_can_be_restored() {
-    let count = std::env::var("TANIST_DAMAGE_SEEDS").map_or(21, |count| count.parse().unwrap());
-    run_test(damage_files("damage-encrypted", 3..3 + count, true));
-    run_test(damage_files("damage-plain", 3 + count..3 + 2 * count, false));
+fn soak_encrypted_backups_still_listed_as_usable_after_damage_to_any_file_can_be_restored() {
+    run_test(damage_files("damage-encrypted", 3..3 + seed_count(), true));
+}
+
+#[test]
+fn soak_plain_backups_still_listed_as_usable_after_damage_to_any_file_can_be_restored() {
+    run_test(damage_files("damage-plain", 3 + seed_count()..3 + 2 * seed_count(), false));
+}
+
+/// By default, each kind of file is changed, truncated and removed once.
+fn seed_count() -> usize {
+    std::env::var("TANIST_DAMAGE_SEEDS").map_or(3 * KINDS.len(), |count| count.parse().unwrap())
 }
 
 async fn damage_files(name: &str, seeds: Range<usize>, is_encrypted: bool) {

@@ -37,12 +37,18 @@ impl Pgbackrest {
 
     /// Returns whether the manifest of the backup `label` can be read. If not, marks that backup as found damaged by `run`.
     pub async fn verify_manifest(&self, label: &str, run: u64) -> Result<bool> {
+        if self.has_readable_manifest(label).await? {
+            return Ok(true);
+        }
+        let mut damage = self.damage().await?;
+        damage.names.entry(label.into()).or_insert(run);
+        self.store_damage(&damage).await.map(|()| false)
+    }
+
+    /// Reads the manifest of the backup `label` as a restore does.
+    pub(crate) async fn has_readable_manifest(&self, label: &str) -> Result<bool> {
         match self.tablespaces(label).await {
-            Err(Error::Manifest(label)) => {
-                let mut damage = self.damage().await?;
-                damage.names.entry(label).or_insert(run);
-                self.store_damage(&damage).await.map(|()| false)
-            }
+            Err(Error::Manifest(_)) => Ok(false),
             read => read.map(|_| true),
         }
     }
