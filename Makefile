@@ -69,7 +69,7 @@ soak: ## run the following long tests, except those that have passed at this com
 $(RECORDED):
 	@tools/soak-record $@
 
-run-soak-simulator: ## run randomized simulations with new seeds (HOURS=1)
+run-soak-simulator: ## run randomized simulations with new seeds (HOURS=1; 0 runs one batch)
 	@tools/soak $(or $(HOURS),1)
 
 run-soak-fuzz: ## fuzz each parser (FUZZ_SECONDS=300)
