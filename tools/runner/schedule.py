@@ -14,6 +14,9 @@ CORES = min(len(os.sched_getaffinity(0)), 4)
 # Clusters detect a failure within half a second and work in bursts, so their average load must leave room.
 LOAD_MAX = 0.85 * CORES
 TESTS_MAX = 2 * CORES
+# The oldest agents get less processor time than current ones, and their guards kill them if they are a second late.
+# So no other test runs beside them. They start first, while idle jobs can still use the remaining time.
+EXCLUSIVE_STEP = "upgrade"
 
 
 class Cost(NamedTuple):
@@ -58,7 +61,7 @@ class Queue:
     def run(self, jobs: list[Job]) -> None:
         """After a failure, no further job starts unless `keep_going` is set. Running tests end by themselves."""
         tests = [job for job in jobs if job.priority is Priority.NORMAL]
-        tests.sort(key=lambda job: self.cost(job).seconds, reverse=True)
+        tests.sort(key=lambda job: (job.step == EXCLUSIVE_STEP, self.cost(job).seconds), reverse=True)
         idle = [job for job in jobs if job.priority is Priority.IDLE]
         running: list[Running] = []
         try:
@@ -78,6 +81,8 @@ class Queue:
                 one.stop()
 
     def fits(self, job: Job, running: list[Job]) -> bool:
+        if any(one.step == EXCLUSIVE_STEP for one in [job, *running]):
+            return not running
         if len(running) < CORES:
             return True
         return len(running) < TESTS_MAX and sum(self.cost(one).load() for one in [job, *running]) <= LOAD_MAX
