@@ -23,6 +23,12 @@ async fn start_harness(lines: &str) -> Harness {
     Harness::open(lines, |_| {}).await
 }
 
+/// A pool opens a second connection for a single client if the first is checking a login or moving between
+/// threads. Tests that count or identify server connections must therefore limit them.
+async fn start_with_one_server_connection() -> Harness {
+    start_harness(&format!("{ADMINS}limits.database_connections = 1\n")).await
+}
+
 #[test]
 fn console_admits_only_listed_users_and_stats_users_are_read_only() {
     run_test(async {
@@ -104,7 +110,7 @@ const PGBOUNCER_COLUMNS: [(&str, &str); 11] = [
 #[test]
 fn show_commands_have_pgbouncer_columns_and_current_values() {
     run_test(async {
-        let harness = start_harness(ADMINS).await;
+        let harness = start_with_one_server_connection().await;
         let boss = harness.console("boss").await;
         let mut client = harness.client("postgres", "postgres").await;
         let transaction = client.transaction().await.unwrap();
@@ -318,7 +324,7 @@ fn kill_command_disconnects_clients_and_disable_command_rejects_new_ones() {
 #[test]
 fn reconnect_command_replaces_server_connections_without_client_errors() {
     run_test(async {
-        let harness = start_harness(ADMINS).await;
+        let harness = start_with_one_server_connection().await;
         let boss = harness.console("boss").await;
         let client = harness.client("postgres", "postgres").await;
         client.batch_execute("begin").await.unwrap();

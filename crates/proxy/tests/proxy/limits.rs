@@ -18,6 +18,7 @@ max_connections = 1
 name = "kept"
 dbname = "postgres"
 mode = "session"
+pool_size = 1
 [[database]]
 name = "narrow"
 dbname = "postgres"

@@ -20,6 +20,7 @@ timeouts = { query_s = 0.3 }
 [[database]]
 name = "idle"
 dbname = "postgres"
+pool_size = 1
 timeouts = { client_idle_s = 0.3 }
 [[database]]
 name = "open"

@@ -20,7 +20,7 @@ fn each_database_stays_on_its_server_across_reloads() {
         let [one, two] = [0, 1].map(|i| servers[i].port.to_string());
         let lines = |entries: &[(&str, &str)]| {
             let line = |(name, port): &(&str, &str)| {
-                format!("{name} = host=127.0.0.1 port={port} dbname=postgres\n")
+                format!("{name} = host=127.0.0.1 port={port} dbname=postgres pool_size=1\n")
             };
             format!("[databases]\n{}", entries.iter().map(line).collect::<String>())
         };
