@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 TEST_SECONDS_MAX = 1200
-SOAK_SECONDS_MAX = 7200
+SOAK_SECONDS_MAX = 14400
 STOP_SECONDS = 30
 POLL_SECONDS = 0.05
 # The steps that only check or compile.
