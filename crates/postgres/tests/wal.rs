@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::Command;
 
 use cluster::{Lsn, Timeline};
-use real::{TestServer, all_bins, copy_wal, waldump_last};
+use real::{TestServer, copy_wal, waldump_last};
 use test_support::{pg_bin, run_ok, temp_dir_on_disk, wait_until};
 use wal::control_file::{ControlFile, DbState};
 use wal::segment::Segment;
@@ -67,13 +67,11 @@ fn check_control(bin: &Path, pgdata: &Path) {
     }
 }
 
-/// Covers every version, several segment sizes, each kind of scan start, and a promotion.
+/// Covers two segment sizes, each kind of scan start, and a promotion.
 #[test]
 fn wal_scan_ends_where_recovery_ends() {
-    for (i, bin) in all_bins().into_iter().enumerate() {
-        for segment_mb in if i == 0 { vec![1, 4] } else { vec![1] } {
-            follow_recovery(&bin, segment_mb);
-        }
+    for segment_mb in [1, 4] {
+        follow_recovery(&pg_bin(), segment_mb);
     }
 }
 

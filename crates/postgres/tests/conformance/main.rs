@@ -1,6 +1,6 @@
 //! Checks against real servers each assumption that the protocol and the simulator make about PostgreSQL.
 //!
-//! `docs/internals/conformance.md` maps the assumptions to the tests. `TANIST_CONFORMANCE_BIN` selects
+//! `docs/internals/conformance.md` maps the assumptions to the tests. `TANIST_TEST_PG_BIN` selects
 //! another PostgreSQL version. These tests do not cover Tanist: a failure means that our model of PostgreSQL
 //! is wrong.
 

@@ -19,13 +19,6 @@ pub struct TestServer {
     running: Option<Child>,
 }
 
-/// The default installation, plus the colon-separated directories in `TANIST_TEST_PG_BINS`.
-pub fn all_bins() -> Vec<PathBuf> {
-    let more = std::env::var("TANIST_TEST_PG_BINS").unwrap_or_default();
-    let more: Vec<PathBuf> = more.split(':').filter(|b| !b.is_empty()).map(PathBuf::from).collect();
-    [vec![pg_bin()], more].concat()
-}
-
 /// Start of the last record that `pg_waldump` finds from `start` on, if any.
 pub fn waldump_last(bin: &Path, pg_wal: &Path, timeline: Timeline, start: Lsn) -> Option<Lsn> {
     let mut command = Command::new(bin.join("pg_waldump"));

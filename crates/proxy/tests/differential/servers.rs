@@ -9,7 +9,7 @@ use api::routes::{RouteMember, RouteRole, Routes, TermOpening};
 use cluster::NodeId;
 use peers::certs::CertificateAuthority;
 use peers::{Identity, Peers, Subscribers};
-use test_support::{Server, initdb, pg_bin_from, temp_dir_on_disk, wait_until_within};
+use test_support::{Server, initdb, pg_bin, temp_dir_on_disk, wait_until_within};
 use tokio::runtime::Runtime;
 
 use crate::client::{Client, Reply};
@@ -127,7 +127,7 @@ fn wait_until_connected(port: u16, database: &str) -> Client {
 }
 
 fn start_postgres() -> Server {
-    let (bin, dir) = (pg_bin_from("TANIST_DIFFERENTIAL_BIN"), temp_dir_on_disk());
+    let (bin, dir) = (pg_bin(), temp_dir_on_disk());
     initdb(&bin, &dir.path().join("pgdata"), &[]);
     // The workloads cause many errors, which would fill the log in a long run.
     let mut settings = vec![

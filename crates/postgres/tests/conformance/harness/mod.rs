@@ -14,17 +14,14 @@ use std::time::{Duration, Instant};
 
 use cluster::Lsn;
 use postgres::RunAs;
-use test_support::{pg_bin_from, pg_command, run, run_ok, temp_dir_on_disk, wait_until};
+pub use test_support::pg_bin as bin;
+use test_support::{pg_command, run, run_ok, temp_dir_on_disk, wait_until};
 
 use crate::real::TestServer;
 use session::Session;
 
 /// How long a test checks that an event does not happen. The event would take a small fraction of this.
 pub const OBSERVATION_TIME: Duration = Duration::from_millis(1200);
-
-pub fn bin() -> PathBuf {
-    pg_bin_from("TANIST_CONFORMANCE_BIN")
-}
 
 /// The result of one `initdb`, shared by all concurrent tests.
 struct Template {
