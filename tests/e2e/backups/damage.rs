@@ -186,7 +186,9 @@ async fn unreadable_manifests_are_not_relied_on(
     host.assert_refuses(host.restore(repository, "latest", &["--dry-run"]), "TAN1008");
     copies.iter().for_each(|file| fs::write(file, "[backrest]\nback").unwrap());
     host.assert_refuses(host.restore(repository, "latest", &["--dry-run"]), "TAN1008");
-    sql(cluster, &primary, "CREATE DATABASE \"a\nb\"");
+    // CREATE DATABASE rejects a newline as of PostgreSQL 19.
+    sql(cluster, &primary, "CREATE DATABASE ab");
+    sql(cluster, &primary, "UPDATE pg_database SET datname = 'a\nb' WHERE datname = 'ab'");
     assert_fails(command(cluster, &["backup", "now"]), "TAN1033");
     sql(cluster, &primary, "DROP DATABASE \"a\nb\"");
     let replacement = backup(cluster, &["now"]).await;
