@@ -31,6 +31,7 @@
 //! expect refused TAN0118 | expect refused "text" | expect accepted | expect said "text"
 //! expect history "text"
 //! expect restarted within 20s             the rolling restart has ended
+//! expect no-switchover within 20s         no switchover is scheduled or being prepared
 //! rehearse kill leader within 9s          inject a lasting fault and require writes after this time
 //! end                                     stop the clients and run the final invariant checks
 //! ```

@@ -50,9 +50,9 @@ pub(crate) fn epilogue(text: &mut String, seed: u64, topology: &Topology, everyb
     let events = ["kill leader postmaster\n", "kill leader for 9s\n", "maybe switchover\n", &power_loss];
     let meanwhile = if rng.chance(500) { "crash leader agent\n" } else { "" };
     let _ = write!(text, "{}wait 12s\n{meanwhile}", rng.of(&events));
-    // Wait, so that the following `expect` lines cannot pass just before a restarted agent resumes a pending
-    // switchover.
     text.push_str("calm\nwait 2s\n");
+    // The old primary serves during a switchover's checkpoint, which would satisfy the lines below too early.
+    let _ = writeln!(text, "expect no-switchover within {}s", 4 * LONGEST_S);
     // Allow for replay on the candidate, then on its standby, and for rebuilding the old primary.
     let (serve_s, whole_s) = (4 * LONGEST_S, 6 * LONGEST_S);
     let _ = writeln!(text, "expect serving within {serve_s}s\nexpect rule {everybody} within {whole_s}s");

@@ -448,6 +448,7 @@ fn condition(line: &ScenarioLine) -> Result<ExpectationCheck, String> {
                 .filter_map(|host| host.agent.controller.waiting())
                 .any(|why| why.to_string().contains(&word))
         }),
+        "no-switchover" => Box::new(|w| w.truth.leadership.target.is_none()),
         "restarted" => Box::new(|w| w.truth.next_restart().is_none()),
         "accepted" => Box::new(|w| w.refused.is_none()),
         "said" => Box::new(move |w| w.said.contains(&word)),
