@@ -15,6 +15,9 @@ DESTDIR ?=
 BINDIR = $(patsubst ~/%,$(HOME)/%,$(DESTDIR)$(PREFIX)/bin)
 TARGET_DIR = $(or $(CARGO_TARGET_DIR),target)
 BINARY = $(TARGET_DIR)/release/tanist
+# The benchmarks and the fault matrix use the binary that `make dist` ships, or with PGO=1 a profile-guided one.
+MEASURED_BUILD = $(if $(PGO),release,dist)
+MEASURED_BINARY = $(if $(PGO),$(BINARY),$(TARGET_DIR)/$(shell rustc --print host-tuple)/release/tanist)
 # Long tests keep their data on disk.
 DISK = TANIST_TEST_DATA_DIR="$${TANIST_TEST_DATA_DIR:-/var/tmp}"
 ON_DISK = $(DISK) tools/test-env
@@ -127,19 +130,19 @@ run-soak-packages: dist ## test the packages and the installation guides
 bench: ## measure failovers against Patroni and plain PostgreSQL (hours; BENCH="--help" lists options)
 	@tools/install bench
 	@tools/install proxy
-	@$(MAKE) --no-print-directory release
-	@BENCH='$(BENCH)' bench/run --binary $(BINARY) $(BENCH)
+	@$(MAKE) --no-print-directory $(MEASURED_BUILD)
+	@BENCH='$(BENCH)' bench/run --binary $(MEASURED_BINARY) $(BENCH)
 
 bench-proxy: ## measure the proxy against PgBouncer and HAProxy (half an hour; BENCH="--help" lists options)
 	@tools/install proxy
-	@$(MAKE) --no-print-directory $(if $(PGO),release,dist)
+	@$(MAKE) --no-print-directory $(MEASURED_BUILD)
 	@PROXY_BENCH_COMMAND='make bench-proxy$(if $(PGO), PGO=1)$(if $(BENCH), BENCH="$(BENCH)")' bench/proxy \
-		--binary $(if $(PGO),$(BINARY),target/$(shell rustc --print host-tuple)/release/tanist) $(BENCH)
+		--binary $(MEASURED_BINARY) $(BENCH)
 
 faults: ## run or resume the fault matrix on real clusters (root, 90 minutes; ARGS="--jobs 2 --only link")
 	@tools/install test-all
-	@$(MAKE) --no-print-directory release
-	cargo run --locked --profile sim --package fault-matrix -- --binary $(BINARY) --state docs/internals/fault-matrix.jsonl --table docs/internals/fault-matrix.md --commit "$$(git describe --always --dirty)" $(ARGS)
+	@$(MAKE) --no-print-directory $(MEASURED_BUILD)
+	cargo run --locked --profile sim --package fault-matrix -- --binary $(MEASURED_BINARY) --state docs/internals/fault-matrix.jsonl --table docs/internals/fault-matrix.md --commit "$$(git describe --always --dirty)" $(ARGS)
 
 install: ## build with light optimization and install in PREFIX/bin (PREFIX=/usr/local; AWS=0 omits RDS support)
 	@mkdir -p "$(BINDIR)" && [ -w "$(BINDIR)" ] || \
