@@ -22,9 +22,13 @@ const RUNAWAY: &str = "(cd / && setsid sleep 1000 & echo $! > runaway); sleep 10
 
 fn pid_in(guarded: &TestGuard, file: &str) -> i32 {
     let path = guarded.pgdata().join(file);
-    let read = || std::fs::read_to_string(&path).ok()?.trim().parse().ok();
-    wait_until(file, || read().is_some());
-    read().unwrap()
+    // A restarted process truncates the file, so a second read could find it empty.
+    let mut pid = None;
+    wait_until(file, || {
+        pid = std::fs::read_to_string(&path).unwrap_or_default().trim().parse().ok();
+        pid.is_some()
+    });
+    pid.unwrap()
 }
 
 fn signal(pid: i32, signal: Signal) {
