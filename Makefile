@@ -23,6 +23,8 @@ DISK = TANIST_TEST_DATA_DIR="$${TANIST_TEST_DATA_DIR:-/var/tmp}"
 ON_DISK = $(DISK) tools/test-env
 # Runs the step that is named like the target, with the build and the queue of test-all.
 SOAK_STEP = $(DISK) KEEP_GOING=1 tools/test $(@:run-%=%)
+# The other long tests use the binary of that build too. A plain `cargo build` would compile it again and replace it.
+SOAK_BUILD = [ -n "$$TANIST_BINARY" ] || OPTIMIZE=$${OPTIMIZE:-1} CARGO_INCREMENTAL=$${CARGO_INCREMENTAL:-0} tools/test build
 
 help: ## show this list
 	@sed -n 's/^run-//; s/^\([a-z0-9-]*\):.*## /  make \1\t/p' $(firstword $(MAKEFILE_LIST)) | expand -t 25
@@ -46,7 +48,7 @@ test-rest: ## run only what test-all adds to test
 
 run-test-kubernetes: ## test the Helm chart on a real Kubernetes (root, cgroup v1; ONLY=list names the scenarios)
 	@tools/install kubernetes
-	@cargo build --locked --quiet --package tanist
+	@$(SOAK_BUILD)
 	@tools/kubernetes $(ONLY)
 
 run-test-arm64: ## cross-build for arm64, and run the unit tests and the demo under emulation (root)
@@ -88,7 +90,7 @@ run-soak-proxy: ## compare the proxy with a direct connection on random workload
 
 run-soak-applications: ## take Gitea, Synapse, Prefect and a PDO client through a switchover and a failover
 	@tools/install applications
-	@[ -n "$$TANIST_BINARY" ] || cargo build --locked --quiet --package tanist
+	@$(SOAK_BUILD)
 	@$(ON_DISK) tests/applications/run
 
 run-soak-versions: ## run clusters on PostgreSQL 11 to 19
@@ -99,7 +101,7 @@ run-soak-newest: ## test with PostgreSQL 19, and with pgBackRest and PgBouncer f
 
 run-soak-debian: ## install the .deb on Debian 13, and follow the first guides (root)
 	@tools/install test-all
-	@[ -n "$$TANIST_BINARY" ] || cargo build --locked --quiet --package tanist
+	@$(SOAK_BUILD)
 	@root=$$(tools/debian trixie) && HOST_ROOT=$$root $(ON_DISK) tools/handbook \
 		--binary "$${TANIST_BINARY:-$(TARGET_DIR)/debug/tanist}" install first-cluster first-start application-proxy
 
@@ -114,7 +116,7 @@ run-soak-guides: ## run the slow guides of the manual
 
 run-soak-containers: ## test the container image, the Compose file and the Helm chart
 	@tools/install containers
-	@cargo build --locked --quiet --package tanist
+	@$(SOAK_BUILD)
 	@tools/chart
 	@tools/containers
 
