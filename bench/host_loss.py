@@ -28,7 +28,7 @@ CLIENTS = 2
 LIMIT_SECONDS = 90
 WARM_UP_COMMITS = 40
 # The downtime with a partitioned primary and a small database in docs/reference/benchmarks.md.
-PARTITION_SECONDS = 0.758
+PARTITION_SECONDS = 0.718
 PGBOUNCER = """[pgbouncer]
 listen_addr = 127.0.0.1
 listen_port = 7432
