@@ -18,6 +18,8 @@ BINARY = $(TARGET_DIR)/release/tanist
 # The benchmarks and the fault matrix use the binary that `make dist` ships, or with PGO=1 a profile-guided one.
 MEASURED_BUILD = $(if $(PGO),release,dist)
 MEASURED_BINARY = $(if $(PGO),$(BINARY),$(TARGET_DIR)/$(shell rustc --print host-tuple)/release/tanist)
+MEASURED = --binary $(MEASURED_BINARY) --commit "$$(git describe --always --dirty)"
+BENCH_ENV = BENCH_MAKE='make $@$(if $(PGO), PGO=1)'
 # Long tests keep their data on disk.
 DISK = TANIST_TEST_DATA_DIR="$${TANIST_TEST_DATA_DIR:-/var/tmp}"
 ON_DISK = $(DISK) tools/test-env
@@ -133,18 +135,17 @@ bench: ## measure failovers against Patroni and plain PostgreSQL (hours; BENCH="
 	@tools/install bench
 	@tools/install proxy
 	@$(MAKE) --no-print-directory $(MEASURED_BUILD)
-	@BENCH='$(BENCH)' bench/run --binary $(MEASURED_BINARY) $(BENCH)
+	@$(BENCH_ENV) bench/run $(MEASURED) $(BENCH)
 
 bench-proxy: ## measure the proxy against PgBouncer and HAProxy (half an hour; BENCH="--help" lists options)
 	@tools/install proxy
 	@$(MAKE) --no-print-directory $(MEASURED_BUILD)
-	@PROXY_BENCH_COMMAND='make bench-proxy$(if $(PGO), PGO=1)$(if $(BENCH), BENCH="$(BENCH)")' bench/proxy \
-		--binary $(MEASURED_BINARY) $(BENCH)
+	@$(BENCH_ENV) bench/proxy $(MEASURED) $(BENCH)
 
 faults: ## run or resume the fault matrix on real clusters (root, 90 minutes; ARGS="--jobs 2 --only link")
 	@tools/install test-all
 	@$(MAKE) --no-print-directory $(MEASURED_BUILD)
-	cargo run --locked --profile sim --package fault-matrix -- --binary $(MEASURED_BINARY) --state docs/internals/fault-matrix.jsonl --table docs/internals/fault-matrix.md --commit "$$(git describe --always --dirty)" $(ARGS)
+	cargo run --locked --profile sim --package fault-matrix -- $(MEASURED) --state docs/internals/fault-matrix.jsonl --table docs/internals/fault-matrix.md $(ARGS)
 
 install: ## build with light optimization and install in PREFIX/bin (PREFIX=/usr/local; AWS=0 omits RDS support)
 	@mkdir -p "$(BINDIR)" && [ -w "$(BINDIR)" ] || \

@@ -12,7 +12,6 @@ import argparse
 import json
 import os
 import resource
-import shlex
 import shutil
 import signal
 import subprocess
@@ -21,11 +20,12 @@ import tempfile
 import time
 
 import contenders
+import invocation
 import measures
 import processes
 import proxy_report
 import server
-from machine import bin_dir, commit, machine, now, say
+from machine import bin_dir, machine, now, say
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 RAW = os.path.join(ROOT, "target", "bench")
@@ -51,6 +51,7 @@ def options():
     parser.add_argument("--clients", type=int, default=2000, help="clients in the measure `crowd` (2000)")
     parser.add_argument("--idle", type=int, default=2000, help="idle clients whose memory is measured (2000)")
     parser.add_argument("--binary", default=os.path.join(ROOT, "target", "release", "tanist"), help="the tanist binary")
+    parser.add_argument("--commit", help="commit from which --binary was built")
     parser.add_argument("--pgbouncer", default="", help="a PgBouncer that you built, instead of bench/pgbouncer's")
     parser.add_argument("--floor", default="", help=argparse.SUPPRESS)
     parser.add_argument("--out", default=os.path.join(ROOT, "docs", "reference", "proxy-benchmarks.md"), help="output file")
@@ -103,8 +104,8 @@ class Bench:
         self.there = [c for c in everyone if not missing[c.name]]
         self.server = server.Server(folder, place.server_port, place.clients)
         self.results = {
-            "began": now(), "machine": machine(), "command": command(), "base": chosen.base, "rounds": [],
-            "commit": commit(),
+            "began": now(), "machine": machine(), "base": chosen.base, "rounds": [],
+            "command": invocation.command("bench/proxy"), "commit": chosen.commit,
             "size": {key: getattr(chosen, key) for key in ("seconds", "clients", "idle")},
             "missing": {c.name: [c.what, missing[c.name]] for c in everyone if missing[c.name]},
             "contenders": {c.name: [c.what, c.version()] for c in self.there}}
@@ -172,11 +173,6 @@ class Bench:
         for contender in self.there:
             contender.stop()
         self.server.stop()
-
-
-def command():
-    """What was typed, without what bench/proxy found out by itself."""
-    return os.environ.get("PROXY_BENCH_COMMAND") or shlex.join(["bench/proxy", *sys.argv[1:]])
 
 
 def allow_files(count):

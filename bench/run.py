@@ -11,7 +11,6 @@ import argparse
 import contextlib
 import json
 import os
-import shlex
 import shutil
 import signal
 import subprocess
@@ -23,10 +22,11 @@ import traceback
 import events
 import failover
 import failover_report
+import invocation
 import report
 import rest
 import throughput
-from machine import bin_dir, commit, machine, now, say
+from machine import bin_dir, machine, now, say
 from patroni_stage import SETTINGS, PatroniStage
 from tanist_stage import WITNESS, TanistStage
 
@@ -68,7 +68,7 @@ def options():
     parser.add_argument("--out", default=PAGE, help="output file")
     parser.add_argument("--binary", default=os.path.join(ROOT, "target", "release", "tanist"),
                         help="the program to measure")
-    parser.add_argument("--commit", help="commit from which --binary was built (default: known only to make bench)")
+    parser.add_argument("--commit", help="commit from which --binary was built")
     parser.add_argument("--results", metavar="FILE", help="measure nothing, and write the report from these raw results")
     chosen = parser.parse_args()
     chosen.binary = os.path.abspath(chosen.binary)
@@ -87,8 +87,6 @@ def options():
         parser.error(f"--binary: {chosen.binary} does not exist; build it with make release")
     if not os.path.isdir(os.path.dirname(os.path.abspath(chosen.out))):
         parser.error(f"--out: the directory of {chosen.out} does not exist")
-    if chosen.commit is None and "BENCH" in os.environ:
-        chosen.commit = commit()
     if chosen.peer_runs is None:
         chosen.peer_runs = chosen.runs
     return chosen
@@ -99,7 +97,8 @@ class Bench:
 
     def __init__(self, chosen, folder):
         self.chosen, self.folder, self.stage, self.count = chosen, folder, None, 0
-        self.results = {"began": now(), "machine": machine(), "commit": chosen.commit, "command": command(), "runs": [],
+        self.results = {"began": now(), "machine": machine(), "commit": chosen.commit, "runs": [],
+                        "command": invocation.command("bench/run"),
                         "busy": None, "rest": {}, "healthy_s": [], "binary": sizes(chosen.binary),
                         "failover": [], "throughput": [], "scale": chosen.scale, "shared_buffers": chosen.shared_buffers,
                         "round_trip_ms": chosen.round_trip_ms}
@@ -286,17 +285,6 @@ class Bench:
     def save(self):
         with open(os.path.join(RAW, "results.json"), "w") as file:
             json.dump(self.results, file, indent=1)
-
-
-def command():
-    """The invocation, without the options that only locate or label files."""
-    local = argparse.ArgumentParser(allow_abbrev=False)
-    for option in ("--binary", "--out", "--pgbouncer", "--commit"):
-        local.add_argument(option)
-    given = shlex.join(local.parse_known_args()[1])
-    if "BENCH" not in os.environ:
-        return f"bench/run {given}".strip()
-    return f'make bench BENCH="{given}"' if given else "make bench"
 
 
 def sizes(binary):
