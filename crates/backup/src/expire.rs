@@ -15,6 +15,8 @@ use crate::process;
 
 /// Longer than usual, because removing files from a directory shows little progress.
 const STALL_LIMIT: Duration = Duration::from_secs(3600);
+/// The lines of pgBackRest's warning about the oldest backup that remains. It does not mean that the expiry failed.
+const INVALID_PAGES_WARNING: [&str; 2] = ["contains invalid page checksum", "HINT: use info --set"];
 
 impl Pgbackrest {
     /// The full backups that `expiry` removes. They include older ones that `coverage` does not know, such as those
@@ -37,11 +39,11 @@ impl Pgbackrest {
     pub async fn expire(&self, coverage: &Coverage, expiry: &Expiry) -> Result<()> {
         let mut warnings = String::new();
         for set in self.expired_sets(coverage, expiry).await? {
-            warnings += &self.change("expire", &[&format!("--set={set}")]).await?;
+            warnings += &self.run_expire(&format!("--set={set}")).await?;
         }
         if let Some(first) = expiry.wal_before.as_deref() {
             let count = self.info(&[]).await?.sets().filter(|set| *set >= first).count();
-            warnings += &self.change("expire", &[&format!("--repo1-retention-archive={count}")]).await?;
+            warnings += &self.run_expire(&format!("--repo1-retention-archive={count}")).await?;
         }
         if warnings.is_empty() { Ok(()) } else { Err(Error::Failed("expire", process::summary(&warnings))) }
     }
@@ -56,6 +58,15 @@ impl Pgbackrest {
         // An empty value removes the annotation.
         let annotation = format!("--annotation={HOLD_ANNOTATION}={}", if is_held { "y" } else { "" });
         self.change("annotate", &[&format!("--set={label}"), &annotation]).await.map(drop)
+    }
+
+    /// Removes what the option `selection` names, and returns the warnings.
+    async fn run_expire(&self, selection: &str) -> Result<String> {
+        let mut options = vec![selection];
+        options.extend(self.option_to_accept_invalid_pages().await?);
+        let output = self.change("expire", &options).await?;
+        let is_expected = |line: &str| INVALID_PAGES_WARNING.iter().any(|part| line.contains(part));
+        Ok(output.split_inclusive('\n').filter(|line| !is_expected(line)).collect())
     }
 
     /// Runs a pgBackRest command that changes the repository, and returns its warnings.

@@ -21,6 +21,8 @@ use crate::process::{self, REQUEST_LIMIT, TRANSFER_LIMIT};
 
 /// The first version with annotations.
 const VERSION_MIN: (u32, u32) = (2, 41);
+/// The first version that stops a restore or an expiry because a backup has a page with an invalid checksum.
+const CHECKS_PAGES_SINCE: (u32, u32) = (2, 60);
 pub(crate) const ERROR_BYTES_MAX: usize = 2000;
 /// pgBackRest warns of these although it handles them, for example after every failover.
 const ROUTINE_WARNINGS: [&str; 5] = [
@@ -120,6 +122,14 @@ impl Pgbackrest {
             Some(found) if found >= VERSION_MIN => Ok(found),
             Some(_) | None => Err(Error::NotInstalled(format!("found '{}'", printed.trim()))),
         }
+    }
+
+    /// Tanist decides itself when a backup with invalid pages is restored or kept.
+    pub(crate) async fn option_to_accept_invalid_pages(&self) -> Result<Option<&'static str>> {
+        if self.version().await? < CHECKS_PAGES_SINCE {
+            return Ok(None);
+        }
+        Ok(Some("--no-checksum-page-error"))
     }
 
     /// The file that [`Self::configure`] writes.

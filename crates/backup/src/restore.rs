@@ -24,8 +24,6 @@ const WAL_BYTES: u64 = 64 << 20;
 const RESERVE_BYTES_MIN: u64 = 512 << 20;
 const SPACE_INTERVAL: Duration = Duration::from_millis(250);
 const ATTEMPTS_MAX: u32 = 3;
-/// The first version of pgBackRest that stops a restore at a page with an invalid checksum.
-const CHECKS_PAGES_SINCE: (u32, u32) = (2, 60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Pgbackrest {
@@ -62,9 +60,7 @@ impl Pgbackrest {
         for dir in directories(pgdata, tablespaces) {
             durable::make_dir(dir, 0o700, self.run_as)?;
         }
-        // A plan has such a backup only if the user has named it.
-        let accepts_invalid_pages =
-            plan.backup.has_invalid_pages && self.version().await? >= CHECKS_PAGES_SINCE;
+        let accept_invalid_pages = self.option_to_accept_invalid_pages().await?;
         let attempt = || {
             // Without `--target-timeline=current`, recent pgBackRest versions check the backup against the
             // latest timeline, which may be abandoned. `Recovery` later replaces the recovery settings that
@@ -72,10 +68,8 @@ impl Pgbackrest {
             let mut command = self.command(&["restore", "--target-timeline=current", &pgdata_option(pgdata)]);
             command
                 .arg(format!("--set={}", plan.backup.label))
+                .args(accept_invalid_pages)
                 .args(require_empty(pgdata).is_err().then_some("--delta"));
-            if accepts_invalid_pages {
-                command.arg("--no-checksum-page-error");
-            }
             for Tablespace { oid, destination, .. } in tablespaces {
                 command.arg(format!("--tablespace-map={oid}={}", destination.display()));
             }

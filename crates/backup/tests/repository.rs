@@ -2,12 +2,12 @@
 #![allow(clippy::unwrap_used, reason = "a test")]
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use backup::{Error, Interrupted, Pgbackrest, Purpose, Recovery, Scope};
 use cluster::backup::{BackupSettings, Marker, Repository};
-use failover::backup::{BackupStep, PlanError, RestorePlan, Target};
+use failover::backup::{Backup, BackupStep, PlanError, RestorePlan, Target};
 use os::{RunAs, durable};
 use postgres::command::command;
 use postgres::quote::setting_line;
@@ -38,7 +38,7 @@ impl Source {
         )
         .unwrap();
         let source = Self { dir, node, programs, repository, tool };
-        initdb(&pg_bin(), &source.node.pgdata(), &["--wal-segsize=1"]);
+        initdb(&pg_bin(), &source.node.pgdata(), &["--wal-segsize=1", "--data-checksums"]);
         let settings = [
             "listen_addresses = ''\narchive_mode = on\nshared_preload_libraries = pg_stat_statements\n"
                 .to_string(),
@@ -87,6 +87,19 @@ impl Source {
 
     async fn marker(&self, name: &str) -> Marker {
         backup::write_marker(&self.node, PORT, name).await.unwrap()
+    }
+
+    async fn full_backup(&self, run: u64) -> Backup {
+        let backup = self.tool.backup(&self.node, PORT, BackupStep::Full, run, Interrupted::Discard, &drop);
+        sendable(backup).await.unwrap();
+        self.tool.backups().await.unwrap().pop().unwrap()
+    }
+
+    async fn keep_one_full_backup(&self) {
+        let catalog = self.tool.catalog(Scope::All).await.unwrap();
+        let coverage = catalog.coverage(&catalog.lineage(None));
+        let expiry = coverage.expiry(&BackupSettings { keep_full: 1, ..BackupSettings::default() }, None, 0);
+        self.tool.expire(&coverage, &expiry).await.unwrap();
     }
 
     async fn plan(&self, target: &str) -> Result<RestorePlan, PlanError> {
@@ -148,11 +161,10 @@ async fn backups_restore_to_each_kind_of_target_and_bad_input_is_refused() {
     interrupted_stanza_creation_is_completed(&source).await;
     source.run("pg_ctl", &["start", "-Dpgdata", "-lserver.log"]);
     source.sql("CREATE TABLE t (id int PRIMARY KEY)");
-    sendable(source.tool.backup(&source.node, PORT, BackupStep::Full, 7, Interrupted::Discard, &drop))
-        .await
-        .unwrap();
+    source.full_backup(7).await;
     targets(&source).await;
     restore_tests(&source).await;
+    held_backup_with_an_invalid_page_is_restorable_and_does_not_stop_expiry(&source).await;
 }
 
 async fn bad_repositories(source: &Source) {
@@ -298,12 +310,10 @@ async fn restore_tests(source: &Source) {
 
     // A library that is not installed must not prevent a restore.
     source.sql("ALTER SYSTEM SET shared_preload_libraries = absent");
-    source.tool.backup(&source.node, PORT, BackupStep::Full, 8, Interrupted::Discard, &drop).await.unwrap();
+    source.full_backup(8).await;
     let catalog = source.tool.catalog(Scope::All).await.unwrap();
     copy_replaces_a_corrupt_manifest_but_not_a_missing_one(source, &catalog.backups[0].label).await;
-    let coverage = catalog.coverage(&catalog.lineage(None));
-    let expiry = coverage.expiry(&BackupSettings { keep_full: 1, ..BackupSettings::default() }, None, 0);
-    source.tool.expire(&coverage, &expiry).await.unwrap();
+    source.keep_one_full_backup().await;
     assert_eq!(source.tool.backups().await.unwrap(), catalog.backups[1..]);
     let lost = source.marker("lost").await;
     source.restore_test("good", 0).await.unwrap();
@@ -333,4 +343,29 @@ async fn copy_replaces_a_corrupt_manifest_but_not_a_missing_one(source: &Source,
     fs::remove_file(&manifest).unwrap();
     assert_eq!(source.tool.verify_files(&pgdata, &marker, &drop).await.unwrap(), [label.to_string()].into());
     durable::replace(&manifest, &original, source.tool.run_as).unwrap();
+}
+
+async fn held_backup_with_an_invalid_page_is_restorable_and_does_not_stop_expiry(source: &Source) {
+    // `Source::restore` does not relocate tablespaces.
+    source.sql("ALTER TABLE t SET TABLESPACE pg_default");
+    source.sql("DROP TABLESPACE s");
+    source.sql("CREATE TABLE corrupt WITH (autovacuum_enabled = off) AS SELECT 1");
+    let file = source.node.pgdata().join(source.sql("CHECKPOINT; SELECT pg_relation_filepath('corrupt')"));
+    fs::File::options().write(true).open(file).unwrap().write_all_at(b"flipped", 4096).unwrap();
+    let held = source.full_backup(9).await;
+    assert!(held.has_invalid_pages);
+    source.tool.set_hold(&held.label, true).await.unwrap();
+
+    source.sql("DROP TABLE corrupt");
+    let between = source.marker("between").await.lsn.to_string();
+    let good = source.full_backup(10).await;
+    assert_eq!(source.plan(&between).await, Err(PlanError::ChecksumErrors(held.label.clone())));
+    source.keep_one_full_backup().await;
+    let kept = source.tool.backups().await.unwrap();
+    assert_eq!(kept.iter().map(|backup| &backup.label).collect::<Vec<_>>(), [&held.label, &good.label]);
+    let expired = source.plan(&between).await;
+    assert!(matches!(expired, Err(PlanError::TooEarly(_))), "{expired:?}");
+
+    let plan = source.plan(&held.label).await.unwrap();
+    assert_eq!(source.restore(&plan, Purpose::Test).await.unwrap(), source.sql("SELECT count(*) FROM t"));
 }
