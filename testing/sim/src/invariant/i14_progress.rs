@@ -72,7 +72,7 @@ fn check_unnecessary_change(world: &World, old: &ClusterState, command: &Command
     }
 }
 
-/// A member that reported contact with the primary after the proposer of the new term began to suspect that
+/// A voting member that reported contact with the primary after the proposer of the new term began to suspect that
 /// primary.
 fn heard(world: &World, old: &ClusterState, proposer: &NodeId, by: &BTreeSet<NodeId>) -> Option<NodeId> {
     let leader = &old.leadership.leader.as_ref()?.node;
@@ -81,12 +81,12 @@ fn heard(world: &World, old: &ClusterState, proposer: &NodeId, by: &BTreeSet<Nod
     let view = host.agent.controller.view(now, 0);
     let suspicion_ms = old.settings.timing.suspicion_ms;
     let says = |node: &NodeId, heard: &failover::PeerReport| {
-        let is_member = old.members.get(node).is_some_and(Member::has_membership);
+        let votes = old.members.get(node).is_some_and(Member::votes);
         let asked = !host.ghost.asked.is_empty();
         let before = host.ghost.asked.iter().all(|(since, until)| heard.at >= *since && heard.at < *until);
         let hears = heard.report.hears.get(leader).is_some_and(|age| *age < suspicion_ms);
         let suspects = heard.report.suspects.is_some_and(|m| m.term == old.leadership.term);
-        is_member && asked && before && hears && !suspects && node != leader && !by.contains(node)
+        votes && asked && before && hears && !suspects && node != leader && !by.contains(node)
     };
     view.peers.iter().find(|(n, h)| says(n, h)).map(|(n, _)| n.clone())
 }
