@@ -5,13 +5,16 @@
 mod holds;
 mod round;
 
+use std::fs;
 use std::path::PathBuf;
 
 use cluster::operation::{OperationKind, Outcome};
+use os::{RunAs, durable};
+use postgres::layout::WORKSPACES;
 
 use crate::backups::repository::Repository;
 use crate::backups::source::{self, MANUAL, sql};
-use crate::harness::{TestCluster, run_test, tanist};
+use crate::harness::{TestCluster, run_test, tanist, wait_until};
 use holds::Point;
 use round::{CONTENTS, Round, Victim};
 
@@ -23,6 +26,7 @@ fn major_upgrade_with_default_timing_completes_although_its_primary_is_killed() 
         let round =
             Round { kind: OperationKind::MajorUpgrade, point: Point::Install, victim: Victim::Source };
         assert_eq!(Box::pin(round.run(&mut cluster, &wrappers)).await, Outcome::Completed);
+        failed_clean_up_is_retried(&cluster).await;
     });
 }
 
@@ -51,6 +55,24 @@ fn soak_major_upgrade_is_atomic_whichever_member_dies() {
 #[test]
 fn soak_restore_in_place_is_atomic_whichever_member_dies() {
     run_test(restore_in_rounds("restore-faults", selected_rounds(OperationKind::RestoreInPlace)));
+}
+
+async fn failed_clean_up_is_retried(cluster: &TestCluster) {
+    let standby = cluster.standby().await;
+    cluster.stage.kill(&standby);
+    let dir = cluster.stage.plan.node_dir(&standby);
+    let workspace = dir.join(WORKSPACES).join("pgsql_tmp.1");
+    // The agent expects a file here, and cannot unlink a directory.
+    let obstacle = workspace.join("complete");
+    for path in [&dir.join(WORKSPACES), &workspace, &obstacle] {
+        durable::make_dir(path, 0o755, RunAs::for_server().unwrap()).unwrap();
+    }
+    cluster.stage.start(&standby).unwrap();
+    let log = || fs::read_to_string(dir.join("tanist.log")).unwrap();
+    wait_until(|| log().contains("pgsql_tmp.1/complete"), "the clean-up to fail").await;
+
+    fs::remove_dir(obstacle).unwrap();
+    wait_until(|| !workspace.exists(), "the clean-up").await;
 }
 
 async fn restore_in_rounds(name: &str, rounds: Vec<Round>) {

@@ -21,6 +21,8 @@ use crate::base::snapshot::Snapshot;
 
 /// How long the step `Finish` waits for standbys. One that takes longer is being re-cloned.
 const STANDBYS_LIMIT: Duration = Duration::from_secs(60);
+/// The longest interval between two attempts to remove staged files.
+const CLEAN_UP_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Job {
@@ -108,7 +110,7 @@ async fn perform(service: &CutoverService, job: &Job) {
         }
         sleep(RETRY_INTERVAL).await;
     };
-    clean_up(service, &state).await;
+    let mut is_clean = clean_up(service, &state).await;
     match (job, state.cutover.as_deref(), state.epochs.last()) {
         (Job::Prepare { id, me }, Some(cutover), _) => {
             service.submit(*id, prepare(service, cutover, me).await).await
@@ -122,6 +124,14 @@ async fn perform(service: &CutoverService, job: &Job) {
         (Job::CleanUp { .. }, ..) => {
             if let Err(why) = script::remove(&service.context.local.pg) {
                 tracing::warn!(%why, "could not remove the SQL of an upgrade");
+            }
+            // The files can be as large as the database, and no other job may follow. An attempt fails, for
+            // example, if a restarted agent has just frozen the directory because of an old state.
+            let mut interval = RETRY_INTERVAL;
+            while !is_clean {
+                sleep(interval).await;
+                interval = CLEAN_UP_INTERVAL_MAX.min(interval * 2);
+                is_clean = clean_up(service, &state).await;
             }
         }
         _ => {}
@@ -165,8 +175,8 @@ async fn finish(service: &CutoverService, epoch: &Epoch) -> CutoverUpdate {
     CutoverUpdate::Finished { problem: finished.err() }
 }
 
-/// Discards the workspaces of cutovers that `state` shows to have ended without effect.
-async fn clean_up(service: &CutoverService, state: &ClusterState) {
+/// Discards the workspaces of cutovers that `state` shows to have ended without effect. Returns whether all are gone.
+async fn clean_up(service: &CutoverService, state: &ClusterState) -> bool {
     let current = [state.cutover.as_ref().map(|cutover| cutover.id), state.epoch().map(|epoch| epoch.id)];
     let known = Scratch::ID + 1..=state.revision;
     let is_unused = move |it: &Workspace| {
@@ -174,5 +184,7 @@ async fn clean_up(service: &CutoverService, state: &ClusterState) {
     };
     if let Err(why) = service.discard(is_unused).await {
         tracing::warn!(%why, "could not remove a staged data directory");
+        return false;
     }
+    true
 }
