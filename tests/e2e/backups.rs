@@ -3,7 +3,7 @@
 mod azure;
 mod backlog;
 pub mod commands;
-mod damage;
+pub mod damage;
 pub mod host;
 mod options;
 mod recovery;

@@ -11,6 +11,7 @@ use playground::layout::PlannedNode;
 use serde_json::Value;
 
 use crate::backups::commands::{assert_fails, json, limited, psql, stdout};
+use crate::backups::damage::create_table_with_invalid_page;
 use crate::backups::host::Host;
 use crate::backups::repository::Repository;
 use crate::backups::source::{
@@ -251,6 +252,37 @@ fn soak_impossible_restore_in_place_changes_nothing() {
         insert(&cluster, 2).await;
         reclones_the_others(&cluster, restore(&cluster, &label)).await;
         wait_until_rows(&cluster, "1").await;
+    });
+}
+
+#[test]
+fn soak_undo_restores_invalid_pages_only_on_request_and_no_clone_copies_them() {
+    run_test(async {
+        let (cluster, repository) = quiet_cluster("in-place-pages").await;
+        back_up_orders(&cluster, &repository).await;
+        let discard_invalid_page = async |target: &str| {
+            create_table_with_invalid_page(&cluster).await;
+            assert_fails(command(&cluster, &["backup", "now", "--full"]), "invalid checksums");
+            let faulty = labels(&cluster).pop().unwrap();
+            reclones_the_others(&cluster, restore(&cluster, target)).await;
+            faulty
+        };
+        discard_invalid_page(&insert(&cluster, 1).await).await;
+        reclones_the_others(&cluster, undo(&cluster)).await;
+        let primary = cluster.leader().await;
+        assert_eq!(sql(&cluster, &primary, "TABLE t"), "1");
+        sql(&cluster, &primary, "DROP TABLE t");
+        wait_for_next_second().await;
+
+        let faulty = discard_invalid_page(&insert(&cluster, 2).await).await;
+        stdout(undo(&cluster).args(["--backup", &faulty]));
+        let primary = cluster.leader().await;
+        let error = try_local_sql(&cluster, &primary, "TABLE t").unwrap_err();
+        assert!(error.contains("invalid page"), "{error}");
+        let status = || String::from_utf8(command(&cluster, &["status"]).output().unwrap().stdout).unwrap();
+        wait_until(|| status().contains("checksum error"), "the clone to fail").await;
+        sql(&cluster, &primary, "DROP TABLE t");
+        wait_until_rows(&cluster, "1 2").await;
     });
 }
 

@@ -149,14 +149,7 @@ fn a_damaged_backup_is_replaced_and_invalid_pages_do_not_expire_the_last_good_on
         stdout(&mut set(&cluster, &MANUAL));
         let good = unreadable_manifests_are_not_relied_on(&cluster, &repository, &good).await;
 
-        let primary = cluster.leader().await;
-        sql(&cluster, &primary, "CREATE TABLE t WITH (autovacuum_enabled = off) AS SELECT 1 n");
-        let file = sql(
-            &cluster,
-            &primary,
-            "CHECKPOINT; SELECT current_setting('data_directory') || '/' || pg_relation_filepath('t')",
-        );
-        File::options().write(true).open(file).unwrap().write_all_at(b"flipped", 4096).unwrap();
+        create_table_with_invalid_page(&cluster).await;
         for _ in 0..3 {
             assert_fails(command(&cluster, &["backup", "now", "--full"]), "invalid checksums");
         }
@@ -172,6 +165,15 @@ fn a_damaged_backup_is_replaced_and_invalid_pages_do_not_expire_the_last_good_on
             "t"
         );
     });
+}
+
+/// Creates the table `t` with one row, and overwrites part of its page on the primary's disk.
+pub async fn create_table_with_invalid_page(cluster: &TestCluster) {
+    let primary = cluster.leader().await;
+    sql(cluster, &primary, "CREATE TABLE t WITH (autovacuum_enabled = off) AS SELECT 1 n");
+    let path = "CHECKPOINT; SELECT current_setting('data_directory') || '/' || pg_relation_filepath('t')";
+    let file = File::options().write(true).open(sql(cluster, &primary, path)).unwrap();
+    file.write_all_at(b"flipped", 4096).unwrap();
 }
 
 /// Removes and then corrupts the manifests of the full backup `label`. Returns the label of its replacement.
