@@ -103,6 +103,29 @@ async fn raft_group_grows_to_three_voters_that_converge_on_one_revision() {
     }
 }
 
+/// The status counts a member toward the tolerated failures a few commands after it has joined.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_that_join_together_vote_within_a_few_commands() {
+    let root = tempfile::tempdir().unwrap();
+    let net = TestNetwork::default();
+    let first = net.plug("n1", &dir(root.path(), "n1"), &RaftStartMode::Bootstrap);
+    settle(&first, &claim(&["n1", "n2", "n3"])).await.unwrap();
+    let mut joined = Vec::new();
+    for name in ["n2", "n3"] {
+        let id = join(&first, name, 7).await;
+        joined.push(net.plug(name, &dir(root.path(), name), &RaftStartMode::Join(id)));
+    }
+    for store in &joined {
+        until(store, "the cluster state", |s| s.exists()).await;
+    }
+    // A command that was sent twice is refused, but has passed through the log all the same.
+    for _ in 0..5 {
+        let _ = settle(&joined[0], &by("n2", Change::Pause)).await;
+        let _ = settle(&joined[1], &by("n3", Change::Resume)).await;
+    }
+    assert_eq!(first.health().voters.len(), 3, "{:?}", first.health());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn isolated_member_commits_nothing_and_later_catches_up() {
     let root = tempfile::tempdir().unwrap();

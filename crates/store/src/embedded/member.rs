@@ -29,8 +29,9 @@ const TICKS_AT_ONCE: u32 = 2;
 const TICKS_FOLLOWING: u32 = 4;
 /// The capacity of the queue of deferred heartbeat responses. Further ones are dropped, which Raft tolerates.
 const IDLE_MAX: usize = 256;
-/// How often the Raft leader compares the Raft voters with the members in the cluster state.
-const VOTER_SYNC_INTERVAL: Duration = Duration::from_millis(200);
+/// The minimum interval between removals or transfers of Raft leadership. Raft drops proposals during a
+/// transfer, so one that has failed must not be repeated at once.
+const DEPARTURE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long to postpone a transfer of Raft leadership after a new primary becomes writable. A Raft election
 /// flushes every member's disk several times, which would slow the clients that have just resumed.
 const TRANSFER_DELAY: Duration = Duration::from_millis(500);
@@ -117,7 +118,7 @@ struct RaftNode {
     /// The size of the entries applied since the last compaction.
     applied_bytes: usize,
     snapshot_due: bool,
-    voters_synced_at: Instant,
+    depart_after: Instant,
     transfer_after: Instant,
     /// The last Raft term whose leader had committed an entry of its own.
     established: u64,
@@ -154,7 +155,7 @@ pub(super) fn spawn(parts: RaftNodeParts) -> RaftInbox {
         applied: 0,
         applied_bytes: 0,
         snapshot_due: false,
-        voters_synced_at: Instant::now(),
+        depart_after: Instant::now() + DEPARTURE_INTERVAL,
         transfer_after: Instant::now(),
         established: 0,
         replicated: Arc::default(),
@@ -216,6 +217,7 @@ impl RaftNode {
             self.tick(&mut ticked, TICKS_AT_ONCE);
             self.work()?;
             self.repeat_to_new_leader()?;
+            self.sync_voters()?;
             self.replicated.store(self.machine.is_replicated(), Ordering::Relaxed);
             if self.state.is_closed() {
                 return Ok(());
@@ -239,7 +241,6 @@ impl RaftNode {
             *ticked = Instant::now();
         }
         self.repeat();
-        self.sync_voters();
     }
 
     /// Whether there is a leader and no pending request, so that the thread need not wake for every tick.
@@ -327,11 +328,18 @@ impl RaftNode {
     }
 
     /// On the Raft leader, makes the Raft membership follow the members in the cluster state.
-    fn sync_voters(&mut self) {
-        if !self.machine.leads() || self.voters_synced_at.elapsed() < VOTER_SYNC_INTERVAL {
-            return;
+    ///
+    /// Only removals and transfers wait for a timer. The status and the checks of operations count votes from
+    /// the cluster state, so Raft should follow it within a few round trips.
+    fn sync_voters(&mut self) -> Result<(), CompatibilityError> {
+        if !self.machine.leads() {
+            return Ok(());
         }
-        self.voters_synced_at = Instant::now();
+        let now = Instant::now();
+        let may_depart = now >= self.depart_after;
+        if may_depart {
+            self.depart_after = now + DEPARTURE_INTERVAL;
+        }
         let state = self.state.borrow().clone();
         let all = self.machine.voters();
         let own = self.identity.raft_id;
@@ -339,18 +347,17 @@ impl RaftNode {
         let asked = match change {
             Some(VoterChange::Learner(id)) => self.machine.change_voter(id, Some(true)),
             Some(VoterChange::Voter(id)) => self.machine.change_voter(id, Some(false)),
-            Some(VoterChange::Remove(id)) => self.machine.change_voter(id, None),
-            Some(VoterChange::HandOver(id)) => {
-                if Instant::now() >= self.transfer_after {
-                    self.machine.transfer_leader(id);
-                }
+            Some(VoterChange::Remove(id)) if may_depart => self.machine.change_voter(id, None),
+            Some(VoterChange::HandOver(id)) if may_depart && now >= self.transfer_after => {
+                self.machine.transfer_leader(id);
                 Ok(())
             }
-            None => Ok(()),
+            Some(VoterChange::Remove(_) | VoterChange::HandOver(_)) | None => return Ok(()),
         };
         if let Err(why) = asked {
             tracing::debug!(?change, why = %why.0, "could not change the Raft voters yet");
         }
+        self.work()
     }
 
     /// Processes all ready work in the order: persist, send, apply. If only the commit index changed, it is
@@ -433,6 +440,8 @@ impl RaftNode {
                 self.write(&batch);
                 // A joining member accepts only a snapshot that lists it, so take a new one.
                 self.snapshot_due = true;
+                // A follower ignores a transfer of leadership until it has applied this change too.
+                self.depart_after = Instant::now() + DEPARTURE_INTERVAL;
             }
             let Some((header, result)) = self.codec.apply_entry(&state, &c.data)? else { continue };
             let result = result.map(Arc::new);
