@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::consumer::wait_until_slot_is_current;
 use super::hosts::{Life, Role};
 use crate::backups::source::command;
-use crate::harness::{TestCluster, WAIT_TIMEOUT, tanist, try_local_sql, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, try_local_sql, try_tanist, wait_until};
 
 const CONTENTS: &str = "SELECT count(*), sum(hashtext(ledger::text)) FROM ledger";
 const HAS_SLOT: &str = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc'";
@@ -21,7 +21,13 @@ pub async fn settle(life: &Life) {
 
 /// Before PostgreSQL 17, the operator who creates a slot also restarts the standbys that lack it.
 pub async fn restart_for_slot(life: &Life) {
-    wait_for_slot(life, |names| drop(tanist(&life.cluster, &[&["restart", "--yes"], names].concat()))).await;
+    let restart = |names: &[&str]| {
+        if let Err(why) = try_tanist(&life.cluster, &[&["restart", "--yes"], names].concat()) {
+            // Tanist restarts a new clone for the slot by itself, so the server may be down at this moment.
+            assert!(why.contains("PostgreSQL is not running on any of these members"), "{why}");
+        }
+    };
+    wait_for_slot(life, restart).await;
 }
 
 async fn wait_for_slot(life: &Life, on_lacking: impl Fn(&[&str])) {
