@@ -49,7 +49,8 @@ fn dir(root: &Path, name: &str) -> PathBuf {
     root.join(name)
 }
 
-async fn three(net: &TestNetwork, root: &Path) -> Vec<Store> {
+/// Starts three members, and returns without waiting for the last two to become voters.
+async fn start_three(net: &TestNetwork, root: &Path) -> Vec<Store> {
     let first = net.plug("n1", &dir(root, "n1"), &RaftStartMode::Bootstrap);
     settle(&first, &claim(&["n1", "n2", "n3"])).await.unwrap();
     let mut stores = vec![first];
@@ -57,6 +58,11 @@ async fn three(net: &TestNetwork, root: &Path) -> Vec<Store> {
         let id = join(&stores[0], name, 7).await;
         stores.push(net.plug(name, &dir(root, name), &RaftStartMode::Join(id)));
     }
+    stores
+}
+
+async fn three(net: &TestNetwork, root: &Path) -> Vec<Store> {
+    let stores = start_three(net, root).await;
     for store in &stores {
         wait_until_voters(store, 3).await;
     }
@@ -108,22 +114,16 @@ async fn raft_group_grows_to_three_voters_that_converge_on_one_revision() {
 async fn members_that_join_together_vote_within_a_few_commands() {
     let root = tempfile::tempdir().unwrap();
     let net = TestNetwork::default();
-    let first = net.plug("n1", &dir(root.path(), "n1"), &RaftStartMode::Bootstrap);
-    settle(&first, &claim(&["n1", "n2", "n3"])).await.unwrap();
-    let mut joined = Vec::new();
-    for name in ["n2", "n3"] {
-        let id = join(&first, name, 7).await;
-        joined.push(net.plug(name, &dir(root.path(), name), &RaftStartMode::Join(id)));
-    }
-    for store in &joined {
+    let stores = start_three(&net, root.path()).await;
+    for store in &stores {
         until(store, "the cluster state", |s| s.exists()).await;
     }
     // A command that was sent twice is refused, but has passed through the log all the same.
     for _ in 0..5 {
-        let _ = settle(&joined[0], &by("n2", Change::Pause)).await;
-        let _ = settle(&joined[1], &by("n3", Change::Resume)).await;
+        let _ = settle(&stores[1], &by("n2", Change::Pause)).await;
+        let _ = settle(&stores[2], &by("n3", Change::Resume)).await;
     }
-    assert_eq!(first.health().voters.len(), 3, "{:?}", first.health());
+    assert_eq!(stores[0].health().voters.len(), 3, "{:?}", stores[0].health());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
