@@ -9,7 +9,7 @@ import yaml
 from stage import CHECKOUT, STAGE, attempt, run, step
 
 CHART = "packaging/helm/tanist"
-RELEASES = ["7a4e9bcd", "86064053"]
+RELEASES = ["7a4e9bcd", "86064053", "6c4d8359"]
 EVERY_OPTION = """
 enabled: true
 nameOverride: db

@@ -30,10 +30,11 @@ struct Release {
     package: &'static str,
 }
 
-const RELEASES: [Release; 3] = [
+const RELEASES: [Release; 4] = [
     Release { commit: "c2a09d6", level: 1, package: "cli" },
     Release { commit: "7a4e9bcd", level: 4, package: "tanist" },
     Release { commit: "86064053", level: 5, package: "tanist" },
+    Release { commit: "6c4d8359", level: 6, package: "tanist" },
 ];
 /// The compatibility level that introduced the `proxy.*` settings.
 const PROXY_LEVEL: u32 = 3;

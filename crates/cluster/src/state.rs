@@ -46,7 +46,7 @@ pub const OLD_SETTINGS_MAX: usize = 16;
 /// A change that older builds would reject or apply differently requires a higher level, and is refused until
 /// the cluster reaches that level. The primary raises the cluster's level once every member supports the new
 /// one.
-pub const LEVEL: u32 = 6;
+pub const LEVEL: u32 = 7;
 /// The compatibility level of the first release, at which every cluster is created.
 pub const FIRST_LEVEL: u32 = 1;
 
