@@ -302,6 +302,13 @@ pub struct ServerReport {
     /// The extensions that some database has, but whose library is not installed on this host.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_extensions: Vec<String>,
+    /// Why this server could not serve the applications if it were promoted, for example because it refuses
+    /// logins. The last result stands while the server is down.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cannot_serve: Option<String>,
+    /// This host's libraries sort text differently from those with which the indexes were built.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub sorts_differently: bool,
     /// Why the server cannot be started or reached.
     pub trouble: Option<String>,
     /// The server is slow because its own processes compete for the CPU, so a timeout proves no fault.

@@ -445,6 +445,8 @@ fn report() -> Report {
         restart_restores_slots: true,
         unsynced_slots: vec!["cdc".into()],
         missing_extensions: vec!["vector".into()],
+        cannot_serve: Some("words".into()),
+        sorts_differently: true,
         trouble: Some("none".into()),
         ..ServerReport::default()
     };
