@@ -5,6 +5,7 @@
 //! file. The caller must ensure that the receiving server is a standby without a WAL receiver.
 
 use std::fs::{self, File, OpenOptions};
+use std::io::{self, Seek as _, SeekFrom};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -71,11 +72,13 @@ impl WalSource {
         let wanted = u64::from(bytes_max.min(CHUNK_BYTES_MAX)).min(room);
         for segment in holders(&lineage, &self.form, number) {
             let path = self.dir.join(segment.file_name(self.form.segment_bytes));
-            let file = match File::open(&path) {
-                Ok(file) => file,
-                Err(e) if e.kind() == std::io::ErrorKind::NotFound => continue,
-                Err(e) => return Err(Error::file("open", path)(e)),
-            };
+            // A manual promotion leaves the last segment of the previous timeline under another name.
+            let file =
+                match File::open(&path).or_else(|e| File::open(path.with_extension("partial")).or(Err(e))) {
+                    Ok(file) => file,
+                    Err(e) if e.kind() == io::ErrorKind::NotFound => continue,
+                    Err(e) => return Err(Error::file("open", path)(e)),
+                };
             let mut bytes = vec![0; usize::try_from(wanted).unwrap_or(0)];
             let got = read_up_to(&file, &mut bytes, offset).map_err(Error::file("read", &path))?;
             bytes.truncate(got);
@@ -148,6 +151,23 @@ impl StagedWal {
         };
         file.write_all_at(&chunk.bytes, offset).map_err(Error::file("write", &path))?;
         Ok(Lsn(chunk.at.0 + chunk.bytes.len() as u64))
+    }
+
+    /// Stages the local bytes that follow `to` in its segment. After damage, they can be the only copy of commits.
+    pub fn keep_local_tail(&self, to: Lsn) -> Result<()> {
+        let number = self.form.segment_of(to.0);
+        for (segment, staged) in self.segments.iter().filter(|(segment, _)| segment.number == number) {
+            let path = self.pg_wal.join(segment.file_name(self.form.segment_bytes));
+            let mut local = match File::open(&path) {
+                Err(e) if e.kind() == io::ErrorKind::NotFound => continue,
+                opened => opened.map_err(Error::file("open", &path))?,
+            };
+            let (mut staged, offset) = (staged, SeekFrom::Start(to.0 - self.form.segment_start(number)));
+            let copied =
+                local.seek(offset).and(staged.seek(offset)).and_then(|_| io::copy(&mut local, &mut staged));
+            copied.map_err(Error::file("copy", &path))?;
+        }
+        Ok(())
     }
 
     /// Verifies every staged record up to `to`, then durably moves the files into `pg_wal`. If verification

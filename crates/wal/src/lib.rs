@@ -7,7 +7,8 @@
 //! The layers, from the bottom:
 //!
 //! - Formats: [`page`], [`record`], [`segment`], [`control_file`] (where a scan begins) and [`history`].
-//! - `scan` finds the end over all timelines. [`hint_bits`] tells whether a rewind is safe.
+//! - `scan` finds the end over all timelines, and [`damage`] tells whether more WAL follows it. [`hint_bits`] tells
+//!   whether a rewind is safe, and [`commits`] whether it discards any.
 //! - Repairs of `pg_wal`: [`timelines`], [`between`], [`partial`], [`spare`], [`half_streamed`] and
 //!   [`unfinished`]. Only the last two change existing WAL, and only while the server is stopped.
 //! - [`witness::WitnessStore`] holds the WAL of a member without a server. [`fetch`] reads from either kind
@@ -17,7 +18,9 @@
 #![forbid(unsafe_code)]
 
 pub mod between;
+pub mod commits;
 pub mod control_file;
+pub mod damage;
 mod error;
 pub mod fetch;
 pub mod half_streamed;

@@ -30,6 +30,7 @@ const OVERWRITE_CONTRECORD: u8 = 0xD0;
 const RM_XACT: u8 = 1;
 const XACT_KIND_MASK: u8 = 0x70;
 const COMMIT: u8 = 0x00;
+const PREPARE: u8 = 0x10;
 const COMMIT_PREPARED: u8 = 0x30;
 const ABORT_PREPARED: u8 = 0x40;
 /// Resource manager of hot standby (`RM_STANDBY_ID`), and its list of transactions (`XLOG_RUNNING_XACTS`).
@@ -79,6 +80,10 @@ impl Record {
 
     pub(crate) fn is_commit(&self) -> bool {
         self.manager == RM_XACT && self.info & XACT_KIND_MASK == COMMIT
+    }
+
+    pub(crate) fn makes_transaction_durable(&self) -> bool {
+        self.manager == RM_XACT && matches!(self.info & XACT_KIND_MASK, COMMIT | PREPARE | COMMIT_PREPARED)
     }
 
     /// The `xid` of such a record is not that of the prepared transaction.

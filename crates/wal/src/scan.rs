@@ -202,7 +202,7 @@ fn first_record(pages: &mut SegmentReader<'_>, begin: Lsn) -> Result<Option<Lsn>
 }
 
 /// Reads from the record at `start` to the last valid record.
-fn scan_to_end(
+pub(super) fn scan_to_end(
     mut pages: SegmentReader<'_>,
     start: Lsn,
     replayed: Option<Lsn>,

@@ -7,8 +7,10 @@ use cluster::lineage::Branch;
 use cluster::{Lineage, Lsn, Timeline};
 use proptest::prelude::*;
 
+use crate::damage::{Search, next_record};
 use crate::page::{BadPage, LONG_HEADER, SHORT_HEADER, WalFormat};
 use crate::record::{EndReason, PageSource, Record, RecordReader};
+use crate::segment::{Segment, SegmentReader};
 
 const SEGMENT: u64 = 1 << 20;
 const PAGE: u64 = 8192;
@@ -296,4 +298,58 @@ proptest! {
         prop_assert!(crate::control_file::ControlFile::parse(&bytes).is_err());
         let _ = crate::history::parse(Timeline(9), &bytes);
     }
+}
+
+/// The start of the first record that a search finds in `bytes` after the position `after`.
+fn record_after(bytes: &[u8], after: u64, search: Search) -> Option<u64> {
+    let (dir, form, lineage) = (tempfile::tempdir().unwrap(), form(), timeline_1());
+    for (index, segment) in bytes.chunks(SEGMENT as usize).enumerate() {
+        let name = Segment { timeline: Timeline(1), number: index as u64 + 1 }.file_name(SEGMENT as u32);
+        std::fs::write(dir.path().join(name), segment).unwrap();
+    }
+    let mut pages = SegmentReader::new(dir.path(), &form, &lineage);
+    next_record(&mut pages, Lsn(after), search).unwrap().map(|start| start.0)
+}
+
+#[test]
+fn records_are_found_after_any_damaged_byte() {
+    let mut log = TestWalWriter::new(1);
+    let written: Vec<_> = (0..60).map(|i| log.record(10, 0, i * 37 % 900)).collect();
+    log.zeros_to(PAGE);
+    for at in (written[1].0..SEGMENT + 2 * PAGE + 30).step_by(61).chain([SEGMENT + PAGE, SEGMENT + PAGE + 9])
+    {
+        let mut damaged = log.bytes.clone();
+        damaged[(at - SEGMENT) as usize] ^= 0x10;
+        let (records, _) = walk(&damaged, &timeline_1(), SEGMENT);
+        let end = records.last().unwrap().end.0;
+        let found = record_after(&damaged, end, Search::Near);
+        // Padding is not covered by a checksum.
+        assert_eq!(found.is_some(), records.len() < written.len(), "damage at {at}");
+        assert!(found.is_none_or(|found| found > end && written.iter().any(|(start, _)| *start == found)));
+    }
+}
+
+#[test]
+fn nothing_is_found_after_an_incomplete_record() {
+    let mut log = TestWalWriter::new(1);
+    let (_, whole) = log.record(10, 0, 100);
+    let (start, end) = log.record(10, 0, 30_000);
+    log.zeros_to(PAGE);
+    for cut in [start + 2, start + 24, SEGMENT + PAGE, SEGMENT + PAGE + 30, end - 17] {
+        let mut torn = log.bytes.clone();
+        torn[(cut - SEGMENT) as usize..].fill(0);
+        assert_eq!(record_after(&torn, whole, Search::Far), None, "zeros from {cut}");
+    }
+}
+
+#[test]
+fn only_a_far_search_finds_records_after_lost_segments() {
+    let mut log = TestWalWriter::new(1);
+    let (_, whole) = log.record(10, 0, 100);
+    let written: Vec<_> = (0..1000).map(|_| log.record(10, 0, 3500).0).collect();
+    log.zeros_to(PAGE);
+    log.bytes[(whole - SEGMENT) as usize..3 * SEGMENT as usize].fill(0);
+    assert_eq!(record_after(&log.bytes, whole, Search::Near), None);
+    let first = written.into_iter().find(|start| *start > 4 * SEGMENT);
+    assert_eq!(record_after(&log.bytes, whole, Search::Far), first);
 }

@@ -16,6 +16,7 @@
 //! A copy of the removed bytes is kept outside the data directory, where an unreadable file would break
 //! pg_rewind.
 
+use std::cmp::Reverse;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::FileExt as _;
@@ -23,13 +24,16 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use cluster::Lsn;
+use os::durable;
 
+use crate::between::write_failed;
 use crate::control_file::ControlFile;
+use crate::damage::{self, Search};
 use crate::error::WalError;
 use crate::page::WalFormat;
 use crate::record::EndReason;
 use crate::scan::{self, ScanStart, WalEnd};
-use crate::segment::Segment;
+use crate::segment::{self, Segment};
 
 /// The maximum number of saved copies of incomplete WAL records. The oldest is removed first.
 pub const KEPT_FILES_MAX: usize = 4;
@@ -41,7 +45,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// `keep` first. The server must be stopped.
 pub fn cut_off(pgdata: &Path, keep: &Path) -> Result<bool, WalError> {
     let end = scan::scan_end(pgdata, ScanStart::Redo)?;
-    if !matches!(end.after, EndReason::Torn(_)) {
+    if !matches!(end.after, EndReason::Torn(_)) || is_damaged(pgdata, &end)? {
         return Ok(false);
     }
     let form = ControlFile::read(pgdata)?.form()?;
@@ -60,7 +64,33 @@ pub fn would_stream_past_gap(pgdata: &Path, from: ScanStart) -> Result<bool, Wal
     let end = scan::scan_end(pgdata, from)?;
     let form = ControlFile::read(pgdata)?.form()?;
     let later = |page: Lsn| form.segment_of(page.0) > form.segment_of(end.end.0);
-    Ok(matches!(end.after, EndReason::Torn(page) if later(page)))
+    Ok(matches!(end.after, EndReason::Torn(page) if later(page)) && !is_damaged(pgdata, &end)?)
+}
+
+/// Removes the WAL after `end`, a record boundary that replay has not passed. The server must be stopped.
+pub fn truncate(pgdata: &Path, end: Lsn) -> Result<(), WalError> {
+    let (pg_wal, form) = (pgdata.join("pg_wal"), ControlFile::read(pgdata)?.form()?);
+    let mut files = segment::list(&pg_wal, form.segment_bytes)?;
+    files.retain(|file| file.number >= form.segment_of(end.0));
+    // The newest goes first, so that a crash leaves no gap.
+    files.sort_by_key(|file| Reverse(file.number));
+    for file in files {
+        let name = file.file_name(form.segment_bytes);
+        let (path, kept_bytes) = (pg_wal.join(&name), end.0.saturating_sub(form.segment_start(file.number)));
+        if kept_bytes > 0 {
+            zero_fill(&path, kept_bytes, u64::from(form.segment_bytes))?;
+        } else {
+            durable::remove(&path).map_err(write_failed("remove", &path))?;
+        }
+        let done = pg_wal.join(format!("archive_status/{name}.done"));
+        durable::remove(&done).map_err(write_failed("remove", &done))?;
+    }
+    Ok(())
+}
+
+/// A record that only looks incomplete may be followed by acknowledged commits.
+fn is_damaged(pgdata: &Path, end: &WalEnd) -> Result<bool, WalError> {
+    Ok(damage::last_record(pgdata, end, Lsn::ZERO, Search::Far)?.is_some())
 }
 
 /// The file in which the next record would begin. If a timeline starts at `end`, this is the new timeline's
