@@ -90,6 +90,7 @@ fn in_doubt_commit_is_resolved_by_the_first_xid_of_the_next_term_in_the_history(
 fn election(term: u64, tli: u32, parent: u32, next_xid: Option<u64>) -> Election {
     let opened = next_xid.map(|next_xid| cluster::state::Opening { switch_lsn: Lsn::ZERO, next_xid });
     Election {
+        adopts_parent: false,
         term: Term(term),
         leader: id("n1"),
         tli: Timeline(tli),

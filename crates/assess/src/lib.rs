@@ -72,6 +72,10 @@ pub fn status_with(
         rds::complete(&mut status, &observers);
     }
     leftovers::add(&mut status, state, reports);
+    let obstacles = failover::forecast::obstacles(failover::forecast::ClusterSnapshot { state, reports });
+    status
+        .problems
+        .extend(obstacles.into_iter().map(|found| problems::problem(&found.code, found.what, &found.advice)));
     // Without a primary every proxy holds its clients, and the cause is listed already.
     if status.writable {
         status.problems.extend(proxies.iter().filter_map(proxy_problem));

@@ -5,6 +5,7 @@ use api::requests::Problem;
 use api::status::MemberStatus;
 use api::units::span;
 use cluster::ClusterState;
+use cluster::manual_promotion::QUARANTINE_PREFIX;
 use cluster::report::Report;
 
 use super::problems::problem;
@@ -71,6 +72,9 @@ fn no_wal_advice(m: &MemberStatus) -> &'static str {
 fn advice(state: &ClusterState, m: &MemberStatus) -> String {
     let name = &m.name;
     match (m.state.as_str(), m.trouble.as_deref()) {
+        ("quarantined", Some(why)) if why.contains(QUARANTINE_PREFIX) => format!(
+            "copy its data directory if you need those commits; 'tanist reinit {name}' discards them and re-clones it"
+        ),
         ("quarantined", _) => {
             format!("move its data directory away if you need it; 'tanist reinit {name}' re-clones it")
         }

@@ -58,7 +58,11 @@ pub(crate) fn old_store<'a>(
 ) -> Option<Problem> {
     let is_ahead = |r: &&Report| {
         let timeline = r.server.as_ref().map_or(0, |s| s.lineage.timeline.0);
-        r.revision_seen <= state.revision && r.store == state.store && timeline >= state.tli_next.max(1)
+        let is_manual = r.server.as_ref().is_some_and(|s| state.manual_promotion(&s.lineage).is_some());
+        r.revision_seen <= state.revision
+            && r.store == state.store
+            && timeline >= state.tli_next.max(1)
+            && !is_manual
     };
     let ahead: Vec<&str> = reports.filter(is_ahead).map(|r| r.member.node.as_str()).collect();
     // The timelines of a standby cluster are given out by its source.

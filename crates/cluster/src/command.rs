@@ -150,7 +150,7 @@ pub enum Change {
     CancelSwitchover {
         why: String,
     },
-    /// Suspend automatic failover and automatic changes of the synchronous standbys.
+    /// Suspend automatic failover.
     Pause,
     Resume,
     /// Replace all cluster settings.

@@ -61,7 +61,7 @@ mutants! {
     OlderGrants "older-grants" "Standbys of a possibly dropped rule extend the guard's deadline.",
     StalePosition "stale-position" "A position counts though its node has promised nothing for this term.",
     NoPatience "no-patience" "A primary without heartbeats is never suspected while its server answers.",
-    PausedShrink "paused-shrink" "Standbys are dropped while paused.",
+    PausedRule "paused-rule" "The synchronous standbys do not change while failover is paused.",
     AsyncUnwaited "async-unwaited" "An async election does not wait for the lease to run out.",
     LeaseUnread "lease-unread" "An async lease needs no read of the store.",
     AnyTiming "any-timing" "Settings are accepted without validation.",
@@ -90,6 +90,17 @@ mutants! {
     CutoverOutlivesTerm "cutover-outlives-term" "A new term does not roll a cutover back.",
     FormerIsForeign "former-is-foreign" "A directory from before an upgrade counts as another cluster's.",
     InstallAbandoned "install-abandoned" "A staged directory is given up although it may be the only one.",
+    DamageIsEnd "damage-is-end" "The readable part of damaged WAL counts as all of it.",
+    AckForgotten "ack-forgotten" "An election ignores the position that the primary reported as acknowledged.",
+    DamageUnrepaired "damage-unrepaired" "A member does not fetch the damaged part of its WAL from another.",
+    DamagedFollows "damaged-follows" "WAL beyond damage is ignored in the check for divergence.",
+    HandicapIgnored "handicap-ignored" "A member that cannot serve or sorts differently ranks like any other.",
+    FailureForgotten "failure-forgotten" "A member whose promotion failed ranks like any other.",
+    PassedOverLost "passed-over-lost" "In async mode, the WAL of a member that is passed over is not fetched.",
+    RewindTrusted "rewind-trusted" "A rewound member is not checked for divergence.",
+    ManualDiscarded "manual-discarded" "Commits after a manual promotion are rewound without a request.",
+    ManualUnplaced "manual-unplaced" "A manually promoted member has no position.",
+    ManualPassedOver "manual-passed-over" "An election ignores commits after a manual promotion.",
 }
 
 #[cfg(feature = "mutants")]

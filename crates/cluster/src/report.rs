@@ -18,7 +18,7 @@ use crate::protocol::election_state::ElectionState;
 use crate::protocol::lineage::Lineage;
 use crate::standby_cluster::SourceProbe;
 use crate::state::LEVEL;
-use crate::types::{CodedError, Lsn, MemberId, NodeId, Position, StoreId, Term};
+use crate::types::{CodedError, Lsn, MemberId, NodeId, Position, StoreId, Term, Timeline};
 
 pub use abbreviation::{Abbreviation, HistoryPrefix};
 pub use checks::{Checkup, ReportedProblem, VolumeCondition, VolumeContents, VolumeFault};
@@ -54,6 +54,9 @@ pub struct Report {
     /// Whether the sender's WAL is known to hold every commit that it has acknowledged.
     #[serde(default, skip_serializing_if = "WalTrust::is_verified")]
     pub wal: WalTrust,
+    /// The newest position that the sender knows a primary to have acknowledged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acknowledged: Option<Position>,
     /// The primary's current request that standbys stay out of elections, so that it can issue read leases.
     #[serde(rename = "asks")]
     pub grant_request: Option<GrantRound>,
@@ -156,6 +159,7 @@ impl Report {
             promises: ElectionState::default(),
             recruited: None,
             wal: WalTrust::Verified,
+            acknowledged: None,
             grant_request: None,
             grant: None,
             server: None,
@@ -220,6 +224,17 @@ impl WalTrust {
     }
 }
 
+/// WAL that a member has stored but can no longer read. It may hold acknowledged commits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WalDamage {
+    /// The end of the last record before the damage.
+    pub at: Lsn,
+    /// The WAL is known to have reached this position.
+    pub reached: Lsn,
+    /// The timeline of `reached`.
+    pub timeline: Timeline,
+}
+
 /// The primary's request that standbys stay out of elections for a while, so that it can issue read leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GrantRound {
@@ -269,6 +284,12 @@ pub struct ServerReport {
     pub lineage: Lineage,
     /// The end of the WAL: flushed on a primary, received or replayed on a standby.
     pub end: Lsn,
+    /// Set if more WAL was stored than can be read. `end` is then the end of the readable part.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wal_damage: Option<WalDamage>,
+    /// The server is down, and nothing was committed on its newest timeline.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub timeline_has_no_commits: bool,
     /// The replay position; equals `end` on a primary.
     pub replay: Lsn,
     /// Replay is paused, by an operator or because of `limits_too_low`.

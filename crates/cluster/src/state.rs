@@ -47,6 +47,8 @@ pub const OLD_SETTINGS_MAX: usize = 16;
 /// the cluster reaches that level. The primary raises the cluster's level once every member supports the new
 /// one.
 pub const LEVEL: u32 = 7;
+/// The compatibility level from which a manually promoted server can be elected, and damaged WAL can be given up.
+pub const SALVAGE_LEVEL: u32 = 7;
 /// The compatibility level of the first release, at which every cluster is created.
 pub const FIRST_LEVEL: u32 = 1;
 
@@ -172,10 +174,13 @@ pub struct Leadership {
     pub asked: bool,
     /// A planned switchover.
     pub target: Option<Switchover>,
-    /// Automatic failover and automatic changes of the synchronous standbys are suspended.
+    /// Automatic failover is suspended.
     pub paused: bool,
     /// The members that an operator has declared dead since the last open term.
     pub written_off: BTreeSet<MemberId>,
+    /// Since the last open term, an operator has named a candidate and accepted the loss of its unreadable WAL.
+    #[cfg_attr(not(feature = "positional"), serde(skip_serializing_if = "core::ops::Not::not"))]
+    pub gives_up_damaged_wal: bool,
     /// When the phase began, in Unix milliseconds on the proposer's clock. For display only.
     pub since_ms: u64,
 }

@@ -20,7 +20,7 @@ use cluster::state::Phase;
 use cluster::{Action, ClusterState, ElectionState, MemberId, NodeId, Term, Time};
 
 use crate::decide::decide;
-use crate::election::{ballot, fencing, suspicion, switchover, volumes, wal_trust};
+use crate::election::{ballot, damage, fencing, suspicion, switchover, volumes, wal_trust};
 use crate::lease::{self, Lease, LeaseTable, RequestId};
 use crate::operations::{level, restart};
 use crate::replication::{isolation, pause, reclone, rejoin, sync_standbys, upstream};
@@ -246,6 +246,7 @@ impl Controller {
             // out of elections have expired.
             recruited: self.local.recruited.clone().filter(|_| lease::grants_have_expired(&view)),
             wal: self.local.wal.trust(),
+            acknowledged: self.local.acknowledged,
             grant_request: self.lease_table.round(&view),
             grant: self.local.granted,
             server: self.local.server.clone(),
@@ -418,6 +419,7 @@ impl Controller {
             self.local.granted = Some(grant);
             self.timers.ends.granted = self.timers.ends.granted.max(until);
         }
+        self.local.acknowledged = self.local.acknowledged.max(report.acknowledged);
         self.peers.insert(node, PeerReport { at: now, report });
     }
 
@@ -431,14 +433,16 @@ impl Controller {
         let term = self.state.leadership.term;
         let up = view.leader_is_up();
         let electable = self.state.leadership.phase == Phase::Revoking
-            && wal_trust::needed_now(&view, &ballot::evidence(&view, term)).is_ok();
+            && ballot::required(&view, &ballot::evidence(&view, term)).is_ok();
         let (progress, stranded_by) = (switchover::observe(&view), rejoin::stranded_by(&view).cloned());
         let isolated = isolation::is_isolated(&view);
         let (ready, turn) = (level::common(&view), restart::turn(&view));
         let (upstream, failing) = (upstream::observe(&view), restart::failing(&view).is_some());
         let (clone_due, pause_blocks) = (reclone::is_due(&view), pause::blocks_commits(&view));
         let held_back = clone_due && reclone::held_back(&view).is_some();
+        let acknowledged = damage::acknowledged_now(&view);
         self.local.wal = wal_trust::observe(&view);
+        self.local.acknowledged = self.local.acknowledged.max(acknowledged);
         self.local.repair.observe(now, clone_due, held_back);
         self.local.pause_blocks_since = pause_blocks.then(|| self.local.pause_blocks_since.unwrap_or(now));
         let w = &mut self.timers;

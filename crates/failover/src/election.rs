@@ -1,8 +1,10 @@
 //! Changing the primary: detecting its failure, fencing it, and electing or naming its successor.
 
 pub(crate) mod ballot;
+pub(crate) mod damage;
 pub(crate) mod fast_forward;
 pub mod fencing;
+pub(crate) mod handicap;
 pub mod ranking;
 pub(crate) mod stuck;
 pub mod suspicion;

@@ -58,6 +58,7 @@ pub use decide::decide;
 pub use election::switchover::catch_up_limit_ms;
 pub use election::{fencing, suspicion};
 pub use operations::{forecast, incidents, plans, restart, shutdown};
+pub use replication::discard::may_discard_acknowledged;
 pub use replication::{rejoin, replay, sync_standbys};
 pub use state::retry::{self, ActionError};
 pub use state::{ActionOutcome, LocalState, PeerReport, Timers, View};

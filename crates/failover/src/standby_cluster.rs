@@ -97,10 +97,12 @@ fn take_over(view: &View<'_>, order: PromotionOrder) -> Option<Change> {
     let rank = |e: &Evidence| {
         view.state.member(&e.member).filter(|m| m.is_data_voter() && m.leads())?;
         let point = WalPoint { timeline: e.lineage.timeline, lsn: e.position?.lsn };
-        let missing_extensions = view.missing_extensions(&e.member);
         (order.least <= point).then(|| {
-            Candidate { wal_end: Some(point), missing_extensions, ..Candidate::default() }
-                .rank(view.state, &e.member)
+            Candidate {
+                wal_end: Some(point),
+                ..Candidate::of(view.state, &e.member, view.server_of(&e.member))
+            }
+            .rank(view.state, &e.member)
         })
     };
     let leader = all.iter().filter(|e| rank(e).is_some()).max_by_key(|e| rank(e))?;

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use cluster::command::Change;
 use cluster::reason::MissingEvidence;
-use cluster::{Action, NodeId, Term};
+use cluster::{Action, Lsn, NodeId, Term};
 use derive_more::Display;
 
 use crate::state::{View, retry};
@@ -75,6 +75,12 @@ pub enum WaitReason {
         /// Members that may hold commits that the restored or unverified ones lack.
         awaited: BTreeSet<NodeId>,
     },
+    /// Commits may have been acknowledged beyond the WAL that the members can read.
+    #[display("for a member that can read the WAL between {readable} and {needed} (TAN0688)")]
+    UnreadableWal { needed: Lsn, readable: Lsn },
+    /// The best copy has commits that Tanist did not supervise.
+    #[display("for an operator to decide about the commits on {_0} after its manual promotion (TAN0669)")]
+    ManualCommits(NodeId),
     #[display("for a member that is eligible for promotion")]
     Candidate,
     #[display("for {_0} to finish its promotion")]

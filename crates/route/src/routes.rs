@@ -289,7 +289,8 @@ fn member(
 }
 
 /// The recent terms. Those before a restore are omitted, which makes the outcome of their commits unknown: a restore
-/// discards commits and reuses their transaction IDs, and undoing it brings them back.
+/// discards commits and reuses their transaction IDs, and undoing it brings them back. A manual promotion reuses
+/// transaction IDs too.
 fn openings(state: &ClusterState) -> Vec<TermOpening> {
     let (elections, ancestor_terms) = (&state.elections, ancestor_terms(state));
     let restored = state
@@ -297,8 +298,9 @@ fn openings(state: &ClusterState) -> Vec<TermOpening> {
         .iter()
         .rfind(|epoch| !epoch.plan.purpose.is_upgrade())
         .map_or(Term(0), |epoch| epoch.term);
+    let adopted = elections.iter().rfind(|e| e.adopts_parent).map_or(Term(0), |e| e.term);
     let newest = elections.iter().skip(elections.len().saturating_sub(OPENINGS_MAX));
-    let told = newest.filter(|e| e.term >= restored).map(|e| TermOpening {
+    let told = newest.filter(|e| e.term >= restored.max(adopted)).map(|e| TermOpening {
         term: e.term.0,
         timeline: e.tli.0,
         next_xid: e.opened.map(|o| o.next_xid).filter(|xid| *xid != 0),

@@ -20,7 +20,7 @@ use cluster::plan::{ScheduledTask, Task};
 use cluster::policy::token::{ApiToken, TokenRole};
 use cluster::report::{
     Abbreviation, Grant, GrantRound, HistoryPrefix, LeaderReport, Progress, RecruitReply, Report,
-    ServerReport, ServerState, StandbyProgress, Suspicion,
+    ServerReport, ServerState, StandbyProgress, Suspicion, WalDamage,
 };
 use cluster::standby_cluster::{self, Source, SourceEnd, WalPoint};
 use cluster::state::{Election, HistoryEvent, Leadership, OldSettings, Opening, Phase, StoreId, Switchover};
@@ -349,6 +349,7 @@ fn state() -> ClusterState {
         target: Some(Switchover { to: Some(node("n2")), at_ms: Some(5), asked_ms: 4, grace_ms: Some(2000) }),
         paused: true,
         written_off: BTreeSet::from([id("n3")]),
+        gives_up_damaged_wal: true,
         since_ms: 1_700_000_000_000,
     };
     let member = |(n, state)| {
@@ -382,6 +383,7 @@ fn state() -> ClusterState {
             leader: id("n1"),
             tli: election.tli,
             parent_tli: election.parent_tli,
+            adopts_parent: true,
             base: position(),
             rule: rule(),
             opened: Some(Opening { switch_lsn: Lsn(0x500), next_xid: 800 }),
@@ -447,6 +449,8 @@ fn report() -> Report {
         missing_extensions: vec!["vector".into()],
         cannot_serve: Some("words".into()),
         sorts_differently: true,
+        wal_damage: Some(WalDamage { at: replay, reached: end, timeline: Timeline(5) }),
+        timeline_has_no_commits: true,
         trouble: Some("none".into()),
         ..ServerReport::default()
     };
@@ -460,6 +464,7 @@ fn report() -> Report {
         leader_server_silent_ms: Some(5),
         promises: sample_election_state(),
         recruited: Some(RecruitReply { term, position: Some(position()), lineage: lineage(), replay }),
+        acknowledged: Some(position()),
         grant_request: Some(GrantRound { term, round: 3, valid_ms: 500 }),
         grant: Some(Grant { term, boot: u64::MAX, round: 3 }),
         server: Some(server),

@@ -51,8 +51,7 @@ impl Status {
     }
 
     fn will_be_synchronous(&self, member: &MemberStatus, primary: &MemberStatus) -> bool {
-        // A pause freezes the set of synchronous standbys.
-        if self.paused || self.durability == Durability::Async.to_string() {
+        if self.durability == Durability::Async.to_string() {
             return false;
         }
         if ASYNCHRONOUS_TAGS.iter().any(|tag| member.tags.contains_key(*tag)) {
@@ -105,7 +104,6 @@ mod tests {
     fn standby_that_is_asynchronous_on_purpose_is_not_waited_for() {
         let reasons: [fn(&mut Status); 6] = [
             |s| s.members[1].tags = [("delay_s".into(), "60".into())].into(),
-            |s| s.paused = true,
             |s| s.durability = "async".into(),
             |s| s.members[1].maintenance = true,
             |s| s.members[1].tags = [("no_sync".into(), "true".into())].into(),

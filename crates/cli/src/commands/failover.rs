@@ -17,7 +17,8 @@ pub struct Args {
     /// Member to promote [default: chosen by the election].
     #[arg(long)]
     to: Option<NodeId>,
-    /// Permanently lost members, separated by commas; commits that only they received are lost.
+    /// Permanently lost members, separated by commas; commits that only they received are lost. The member in --to
+    /// can be named if its WAL is damaged, and gives up the unreadable part.
     #[arg(long, value_delimiter = ',', value_name = "NODE")]
     accept_loss: Vec<NodeId>,
     /// Show what would happen without changing anything.

@@ -292,7 +292,16 @@ fn begin_epoch(s: &mut ClusterState, c: &Command, epoch: Epoch, rule: SyncRule) 
     record_election(
         s,
         c,
-        Election { term, leader: leader.clone(), tli, parent_tli, base, rule: rule.clone(), opened: None },
+        Election {
+            term,
+            leader: leader.clone(),
+            tli,
+            parent_tli,
+            adopts_parent: false,
+            base,
+            rule: rule.clone(),
+            opened: None,
+        },
     );
     s.sysid = epoch.base.sysid;
     s.note(c, Reason::EpochBegan(Box::new(epoch.plan.purpose.clone())));

@@ -20,6 +20,9 @@ pub(super) fn begin(s: &mut ClusterState, c: &Command, term: Term, trigger: &Tri
     if term != s.leadership.term.next() {
         return Err(CommandRefusal::WrongTerm { asked: term, current: s.leadership.term });
     }
+    if !matches!(trigger, Trigger::HandedOver { .. }) {
+        s.release_manually_promoted();
+    }
     trigger::check(s, trigger)?;
     let old_leader = s.leadership.leader.as_ref().map(|m| m.node.clone());
     s.leadership.term = term;
@@ -33,7 +36,7 @@ pub(super) fn begin(s: &mut ClusterState, c: &Command, term: Term, trigger: &Tri
         matches!(trigger, Trigger::Operator { .. }) || (s.leadership.asked && on(Mutant::AskedStays));
     if let Trigger::Operator { to, accept_loss } = trigger {
         s.leadership.preferred = to.clone();
-        trigger::write_off(s, accept_loss);
+        trigger::accept_loss(s, to.as_ref(), accept_loss);
     }
     s.note(c, Reason::TermBegan { trigger: trigger.clone(), old_leader });
     Ok(())
@@ -67,8 +70,11 @@ pub(super) fn elect(s: &mut ClusterState, c: &Command, b: &Ballot, planned: bool
     if s.leadership.phase != Phase::Revoking {
         return Err(CommandRefusal::WrongPhase { term: s.leadership.term, phase: s.leadership.phase });
     }
-    if b.tli.0 != s.tli_next {
-        return Err(CommandRefusal::WrongTimeline { asked: b.tli.0, next: s.tli_next });
+    let own = b.evidence.iter().find(|e| e.member == b.leader && is_valid(s, b.term, e));
+    let adopts_parent = own.is_some_and(|e| s.manual_promotion(&e.lineage).is_some());
+    let next = own.map_or(s.tli_next, |e| s.timeline_after(&e.lineage).0);
+    if b.tli.0 != next {
+        return Err(CommandRefusal::WrongTimeline { asked: b.tli.0, next });
     }
     if !planned {
         check_pause(s, &b.leader)?;
@@ -94,6 +100,7 @@ pub(super) fn elect(s: &mut ClusterState, c: &Command, b: &Ballot, planned: bool
             leader: b.leader.clone(),
             tli: b.tli,
             parent_tli: b.parent_tli,
+            adopts_parent,
             base,
             rule: rule.clone(),
             opened: None,
@@ -236,6 +243,7 @@ fn open(s: &mut ClusterState, c: &Command) {
     s.leadership.preferred = None;
     s.leadership.asked = false;
     s.leadership.written_off.clear();
+    s.leadership.gives_up_damaged_wal = false;
     s.leadership.since_ms = c.at_ms;
     let leader = s.leadership.leader.clone();
     if let Some(m) = leader.and_then(|l| s.members.get_mut(&l.node)) {

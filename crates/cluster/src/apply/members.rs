@@ -78,6 +78,7 @@ pub(super) fn elect_claimer(s: &mut ClusterState, c: &Command) -> Result<()> {
         leader: leader.clone(),
         tli: Timeline(INITDB_TIMELINE.0 + 1),
         parent_tli: INITDB_TIMELINE,
+        adopts_parent: false,
         base: Position::default(),
         rule: SyncRule::leader_only(),
         opened: None,

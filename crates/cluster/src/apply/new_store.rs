@@ -48,11 +48,12 @@ impl ClusterState {
         if dead.contains(by) {
             return Err(CommandRefusal::unfit(by, "it cannot declare itself dead"));
         }
-        if !self.members.iter().any(|(n, m)| m.is_data_voter() && !dead.contains(n)) {
+        let mut next = self.clone();
+        next.release_manually_promoted();
+        if !next.members.iter().any(|(n, m)| m.is_data_voter() && !dead.contains(n)) {
             let why = "no remaining data member would be eligible for promotion";
             return Err(CommandRefusal::NoCandidate(why.into()));
         }
-        let mut next = self.clone();
         next.revision = self.revision.saturating_add(1);
         next.store = StoreId { generation: self.store.generation.saturating_add(1), id };
         next.advance_counters(by);

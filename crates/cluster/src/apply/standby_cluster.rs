@@ -146,7 +146,16 @@ fn take_over(s: &mut ClusterState, c: &Command, reported: &Evidence, rule: &Sync
     record_election(
         s,
         c,
-        Election { term, leader: leader.clone(), tli, parent_tli, base, rule: rule.clone(), opened: None },
+        Election {
+            term,
+            leader: leader.clone(),
+            tli,
+            parent_tli,
+            adopts_parent: false,
+            base,
+            rule: rule.clone(),
+            opened: None,
+        },
     );
     let how = Promoted { term, source: source.cluster, shared: order.fork.unwrap_or(lsn), end: order.end };
     s.promoted = Some(Box::new(how.clone()));

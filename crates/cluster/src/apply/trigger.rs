@@ -9,7 +9,7 @@ use crate::policy::Durability;
 use crate::protocol::election::{Phase, Trigger};
 use crate::protocol::sync_rule::ActiveRule;
 use crate::refused::{CommandRefusal, Result};
-use crate::state::ClusterState;
+use crate::state::{ClusterState, SALVAGE_LEVEL};
 use crate::types::{MemberId, NodeId};
 
 pub(super) fn check(s: &ClusterState, trigger: &Trigger) -> Result<()> {
@@ -71,7 +71,7 @@ fn check_missed(s: &ClusterState, by: &BTreeSet<NodeId>) -> Result<()> {
 fn check_operator(s: &ClusterState, to: Option<&NodeId>, accept_loss: &BTreeSet<NodeId>) -> Result<()> {
     if let Some(node) = to {
         check_eligible(s, node, true)?;
-        if accept_loss.contains(node) {
+        if accept_loss.contains(node) && s.level < SALVAGE_LEVEL {
             return Err(CommandRefusal::unfit(node, "the same request declares it dead"));
         }
     }
@@ -80,7 +80,7 @@ fn check_operator(s: &ClusterState, to: Option<&NodeId>, accept_loss: &BTreeSet<
         return Err(CommandRefusal::NoSuchNode(unknown.clone()));
     }
     // A member that is declared dead cannot be elected, so another candidate must remain.
-    let banned = |n: &NodeId| accept_loss.contains(n) && bans(s, n);
+    let banned = |n: &NodeId| accept_loss.contains(n) && Some(n) != to && bans(s, n);
     let may_lead = |n: &NodeId| check_eligible(s, n, true).is_ok() && !banned(n);
     if accept_loss.is_empty() || s.members.keys().any(may_lead) {
         Ok(())
@@ -104,8 +104,13 @@ fn bans(s: &ClusterState, node: &NodeId) -> bool {
     incarnations.is_empty() || s.member_id(node).is_some_and(|id| incarnations.contains(&id))
 }
 
-pub(super) fn write_off(s: &mut ClusterState, dead: &BTreeSet<NodeId>) {
-    for node in dead {
+/// Declares the members in `lost` dead, except for the candidate `to`, which only gives up its unreadable WAL.
+pub(super) fn accept_loss(s: &mut ClusterState, to: Option<&NodeId>, lost: &BTreeSet<NodeId>) {
+    for node in lost {
+        if Some(node) == to {
+            s.leadership.gives_up_damaged_wal = true;
+            continue;
+        }
         let (incarnations, bans) = (incarnations_in_rules(s, node), bans(s, node));
         s.leadership.written_off.extend(incarnations);
         if !bans {

@@ -45,7 +45,8 @@ pub enum Trigger {
     /// An operator requested a failover.
     Operator {
         to: Option<NodeId>,
-        /// The members declared dead. Commits that only they have are given up.
+        /// The members declared dead. Commits that only they have are given up. If `to` is among them, it stays a
+        /// member, and gives up only the WAL that it cannot read.
         accept_loss: BTreeSet<NodeId>,
     },
     /// The previous term's election or promotion did not complete in time.
@@ -61,6 +62,10 @@ pub struct Election {
     pub tli: Timeline,
     /// The timeline from which `tli` branches.
     pub parent_tli: Timeline,
+    /// A manual promotion created `parent_tli`. `base` is then the position at which that happened.
+    #[serde(default)]
+    #[cfg_attr(not(feature = "positional"), serde(skip_serializing_if = "core::ops::Not::not"))]
+    pub adopts_parent: bool,
     /// The primary's WAL position when it was elected.
     pub base: Position,
     /// The term's initial synchronous standbys.

@@ -86,11 +86,30 @@ impl Lineage {
         shared && newest_fits
     }
 
+    /// The first position at which this history differs from `other`; `None` if it does not, or if they have no
+    /// timeline in common.
+    #[must_use]
+    pub fn fork_from(&self, other: &Self) -> Option<Lsn> {
+        let timelines = self.ancestors.iter().map(|branch| branch.timeline).chain([self.timeline]);
+        let mut fork = None;
+        for timeline in timelines.take_while(|timeline| other.contains(*timeline)) {
+            let (own_end, other_end) = (self.end_of(timeline), other.end_of(timeline));
+            fork = own_end.into_iter().chain(other_end).min();
+            if own_end != other_end {
+                break;
+            }
+        }
+        fork
+    }
+
     /// Whether an election accounts for every timeline switch in this history.
     ///
-    /// Empty placeholder timelines are ignored, and so is the history before the first of the `elections`.
+    /// Empty placeholder timelines are ignored, and so is the history before the first of the `elections`, or before
+    /// one that adopted the timeline of a manual promotion.
     #[must_use]
     pub fn is_legal(&self, elections: &[Election]) -> bool {
+        let adoption = elections.iter().rposition(|e| e.adopts_parent && self.contains(e.tli));
+        let elections = elections.get(adoption.unwrap_or(0)..).unwrap_or_default();
         let root = elections.first().map(|first| first.parent_tli);
         if root == Some(self.timeline) {
             return true;

@@ -20,7 +20,7 @@ use crate::mutant::{Mutant, on};
 use crate::policy::Durability;
 use crate::protocol::ballot::Evidence;
 use crate::protocol::sync_rule::ActiveRule;
-use crate::state::ClusterState;
+use crate::state::{ClusterState, SALVAGE_LEVEL};
 use crate::types::{MemberId, NodeId, Position, Term};
 
 /// Checks that an election is safe under every active synchronous replication rule. Returns the position that
@@ -54,7 +54,8 @@ pub fn is_valid(state: &ClusterState, term: Term, evidence: &Evidence) -> bool {
     (evidence.promise == term || on(Mutant::StalePosition)) && is_trusted(state, term, evidence)
 }
 
-/// Whether `evidence` has the WAL position of a caught-up member with a legal timeline history.
+/// Whether `evidence` has the WAL position of a caught-up member with a legal timeline history, or
+/// the position at which such a member was promoted manually.
 ///
 /// Unlike `is_valid`, this ignores the member's promise. A primary that has stepped down needs no promise,
 /// because its server is stopped and acknowledges nothing.
@@ -62,7 +63,12 @@ fn is_trusted(state: &ClusterState, term: Term, evidence: &Evidence) -> bool {
     let voter = state.member(&evidence.member).is_some_and(|m| m.state == MemberState::Voter);
     voter
         && evidence.position.is_some_and(|p| p.term < term)
-        && evidence.lineage.is_legal(state.own_elections())
+        && (evidence.lineage.is_legal(state.own_elections()) || ends_at_manual_promotion(state, evidence))
+}
+
+fn ends_at_manual_promotion(state: &ClusterState, evidence: &Evidence) -> bool {
+    state.level >= SALVAGE_LEVEL
+        && state.manual_promotion(&evidence.lineage).is_some_and(|m| Some(m.position) == evidence.position)
 }
 
 /// The members whose reports justify an election at WAL position `base`. These are all members that reported

@@ -30,6 +30,15 @@ impl Lsn {
     pub fn bytes_past(self, other: Self) -> u64 {
         self.0.saturating_sub(other.0)
     }
+
+    /// Whether this flush position is certainly the end of a record. PostgreSQL flushes and sends WAL up to the end
+    /// of a record or of a page, and a page may end inside a record that is never completed.
+    #[must_use]
+    pub fn is_record_end(self) -> bool {
+        const PAGE_BYTES_MIN: u64 = 1024;
+        const PAGE_HEADER_BYTES_MAX: u64 = 40;
+        self.0 % PAGE_BYTES_MIN > PAGE_HEADER_BYTES_MAX
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

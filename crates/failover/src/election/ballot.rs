@@ -11,15 +11,12 @@ use core::time::Duration;
 use cluster::command::{Ballot, Change, Evidence, Kind, Member, MemberState};
 use cluster::mutant::{Mutant, on};
 use cluster::recruited::is_valid;
-use cluster::report::{RecruitReply, ServerState};
+use cluster::report::{RecruitReply, ServerReport, ServerState};
 use cluster::state::Phase;
-use cluster::{
-    Action, ClusterState, Durability, ElectionState, Lsn, MemberId, NodeId, Position, SyncRule, Term,
-    Timeline,
-};
+use cluster::{ClusterState, Durability, ElectionState, Lsn, MemberId, NodeId, Position, SyncRule, Term};
 
 use crate::election::ranking::Candidate;
-use crate::election::{volumes, wal_trust};
+use crate::election::{damage, handicap, volumes, wal_trust};
 use crate::lease;
 use crate::replication::{isolation, sync_standbys};
 use crate::state::View;
@@ -89,15 +86,27 @@ pub(crate) fn evidence_of(
     Evidence { member, promise, resigned, position, lineage, time_fenced: false }
 }
 
+/// The position that a candidate must reach, or what the election is waiting for.
+pub(crate) fn required(view: &View<'_>, all: &[Evidence]) -> Result<Position, WaitReason> {
+    let (state, term) = (view.state, view.term());
+    let readable = wal_trust::needed_now(view, all)?;
+    let stored = damage::including_unreadable(state, term, all, readable, |member| view.server_of(member));
+    let needed = stored.max(damage::binding(state, view.me.acknowledged));
+    if needed > readable {
+        damage::check_readable(state, term, all, needed)?;
+    }
+    Ok(handicap::including_passed_over(view, all, needed))
+}
+
 /// The `Elect` command to propose now, or what the election is waiting for.
 pub fn ballot(view: &View<'_>) -> Result<Change, WaitReason> {
     let term = view.term();
     let all = evidence(view, term);
-    let needed = wal_trust::needed_now(view, &all)?;
+    let needed = required(view, &all)?;
     if !lease::dead_members_grants_have_expired(view) {
         return Err(WaitReason::Reads);
     }
-    let Some(best) = candidate(view, &all, needed) else { return Err(WaitReason::Candidate) };
+    let best = candidate(view, &all, needed)?;
 
     let parent_tli = best.lineage.timeline;
     let (leader, base) = (best.member.clone(), best.position.unwrap_or_default());
@@ -107,19 +116,23 @@ pub fn ballot(view: &View<'_>) -> Result<Change, WaitReason> {
     if !is_settled(view, &all, if opens_at_once { ELECT_GRACE } else { FAILED_GRACE }) {
         return Err(WaitReason::Candidate);
     }
-    let tli = Timeline(view.state.tli_next);
+    let tli = view.state.timeline_after(&best.lineage);
     Ok(Change::Elect(Ballot { term, leader, evidence: all, rule, parent_tli, tli }))
 }
 
-pub(crate) fn candidate<'a>(view: &View<'_>, all: &'a [Evidence], needed: Position) -> Option<&'a Evidence> {
-    let fits = fit(view.state, view.term(), all, needed, |m| may_be_chosen(view, m));
-    if let Some(former) = returning_primary(view) {
+pub(crate) fn candidate<'a>(
+    view: &View<'_>,
+    all: &'a [Evidence],
+    needed: Position,
+) -> Result<&'a Evidence, WaitReason> {
+    let fits = fit(view.state, view.term(), all, needed, |m| may_be_chosen(view, all, m));
+    if let Some(former) = returning_primary(view, all) {
         if let Some(ready) = fits.iter().find(|e| e.member == *former) {
-            return Some(ready);
+            return Ok(ready);
         }
         let has_answered = all.iter().any(|e| e.member == *former && e.promise == view.term());
         if !has_answered && view.now.since(view.timers.phase_since) < RETURN_TIMEOUT {
-            return None;
+            return Err(WaitReason::Candidate);
         }
     }
     best(view.state, &fits, awaits_preferred(view), |member| readiness(view, member))
@@ -127,7 +140,7 @@ pub(crate) fn candidate<'a>(view: &View<'_>, all: &'a [Evidence], needed: Positi
 
 /// The primary that has stopped only for a cutover which was then abandoned. It keeps its role, because no standby
 /// was checked for its logical slots and its unarchived WAL, as the target of a switchover is.
-fn returning_primary<'a>(view: &View<'a>) -> Option<&'a MemberId> {
+fn returning_primary<'a>(view: &View<'a>, all: &[Evidence]) -> Option<&'a MemberId> {
     let state = view.state;
     let last = state.elections.last()?;
     if last.opened.is_none() || state.leadership.asked || named(state).is_some() {
@@ -139,7 +152,7 @@ fn returning_primary<'a>(view: &View<'a>) -> Option<&'a MemberId> {
     } else {
         &view.peers.get(&former.node)?.report.promises
     };
-    if promises.resigned < last.term || !may_be_chosen(view, former) {
+    if promises.resigned < last.term || !may_be_chosen(view, all, former) {
         return None;
     }
     // After a cutover that ended before the shutdown, a later crash in the same term is an ordinary failure.
@@ -147,15 +160,16 @@ fn returning_primary<'a>(view: &View<'a>) -> Option<&'a MemberId> {
     if was_rolled_back || state.was_cutover_abandoned_in(view.term()) { Some(former) } else { None }
 }
 
-fn readiness(view: &View<'_>, member: &MemberId) -> CandidateReadiness {
-    let (recruited, server) = match view.peers.get(&member.node).filter(|_| member.node != view.me.node) {
-        Some(heard) => (&heard.report.recruited, &heard.report.server),
-        None => (&view.me.recruited, &view.me.server),
+fn readiness<'a>(view: &View<'a>, member: &MemberId) -> CandidateReadiness<'a> {
+    let recruited = match view.peers.get(&member.node).filter(|_| member.node != view.me.node) {
+        Some(heard) => &heard.report.recruited,
+        None => &view.me.recruited,
     };
+    let server = view.server_of(member);
     CandidateReadiness {
+        server,
         replayed: recruited.as_ref().map_or(Lsn::ZERO, |r| r.replay),
-        lacks_a_slot: server.as_ref().is_some_and(|s| s.lacking_slot().is_some()),
-        missing_extensions: view.missing_extensions(member),
+        lacks_a_slot: server.is_some_and(|s| s.lacking_slot().is_some()),
         impaired: volumes::is_outranked(view, member),
         has_volume_fault: !volumes::faults_of(view, member).is_empty(),
     }
@@ -163,35 +177,41 @@ fn readiness(view: &View<'_>, member: &MemberId) -> CandidateReadiness {
 
 /// What decides between candidates, apart from their WAL positions.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct CandidateReadiness {
+pub(crate) struct CandidateReadiness<'a> {
+    server: Option<&'a ServerReport>,
     replayed: Lsn,
     /// Its promotion would lose a logical slot.
     lacks_a_slot: bool,
-    missing_extensions: usize,
     /// A failed volume would block writes on this candidate, and another member could be promoted instead.
     impaired: bool,
     /// Any volume has a fault, even if it is only nearly full.
     has_volume_fault: bool,
 }
 
-impl CandidateReadiness {
+impl<'a> CandidateReadiness<'a> {
     /// Ignores replay backlog, logical slots and volumes.
-    pub fn lacking(missing_extensions: usize) -> Self {
-        Self { missing_extensions, ..Self::default() }
+    pub fn of(server: Option<&'a ServerReport>) -> Self {
+        Self { server, ..Self::default() }
     }
 
     fn candidate(self, state: &ClusterState, e: &Evidence) -> Candidate<Option<Position>> {
         Candidate {
             is_impaired: self.impaired,
-            is_failed_primary: state.leadership.leader.as_ref() == Some(&e.member),
+            is_failed_primary: state.leadership.leader.as_ref() == Some(&e.member)
+                || state.manual_promotion(&e.lineage).is_some(),
             wal_end: e.position,
             has_volume_fault: self.has_volume_fault,
             backlog_bytes: e.position.map_or(0, |p| p.lsn.bytes_past(self.replayed)),
             lacks_slot: self.lacks_a_slot,
-            missing_extensions: self.missing_extensions,
-            lag_bytes: 0,
+            ..Candidate::of(state, &e.member, self.server)
         }
     }
+}
+
+/// Whether the member that gave the answer `e` may have committed anything after a manual promotion.
+pub(crate) fn has_manual_commits(state: &ClusterState, e: &Evidence, server: Option<&ServerReport>) -> bool {
+    let Some(manual) = state.manual_promotion(&e.lineage) else { return false };
+    server.is_none_or(|server| manual.may_have_commits(server)) && !on(Mutant::ManualPassedOver)
 }
 
 /// The member that an operator chose as the next primary: this term's preferred candidate, or the target of a
@@ -208,13 +228,8 @@ pub(crate) fn named(state: &ClusterState) -> Option<&NodeId> {
 
 /// Whether the election should keep waiting for the candidate that an operator named.
 pub(crate) fn awaits_preferred(view: &View<'_>) -> bool {
-    let fetches = view.state.leadership.preferred.as_ref().is_some_and(|node| {
-        if *node == view.me.node {
-            return matches!(view.running, Some(Action::FastForward { .. }));
-        }
-        let report = view.state.member_id(node).and_then(|id| view.fresh(&id, view.timing().suspicion_ms));
-        report.and_then(|r| r.progress.as_ref()).is_some_and(|p| p.what == "fast-forward")
-    });
+    let preferred = view.state.leadership.preferred.as_ref().and_then(|node| view.state.member_id(node));
+    let fetches = preferred.is_some_and(|member| handicap::is_fetching(view, &member));
     let timeout = if fetches { PREFERRED_FETCH_TIMEOUT } else { PREFERRED_TIMEOUT };
     // For a preferred candidate, the timeout starts only when the members' reports make an election safe.
     // Before that, no member can be elected or fetch WAL. In `async` mode, reaching that point takes seconds.
@@ -223,12 +238,22 @@ pub(crate) fn awaits_preferred(view: &View<'_>) -> bool {
         < timeout
 }
 
-/// Whether `member` is reachable and is not being passed over for isolation or a failed volume.
-pub(crate) fn may_be_chosen(view: &View<'_>, member: &MemberId) -> bool {
+/// Whether `member` is reachable and is not being passed over for isolation, a failed volume or a handicap.
+pub(crate) fn may_be_chosen(view: &View<'_>, all: &[Evidence], member: &MemberId) -> bool {
     let patient = view.now.since(view.timers.phase_since) < PASS_OVER_PERIOD;
     // While failover is paused, only the former primary may be elected.
     let is_required = view.state.leadership.paused || named(view.state) == Some(&member.node);
     if patient && !is_required && volumes::is_outranked(view, member) {
+        return false;
+    }
+    // A pause does not restrict a failover that an operator has requested.
+    let is_only_choice = named(view.state) == Some(&member.node)
+        || (view.state.leadership.paused && !view.state.leadership.asked);
+    if let Some(answer) = all.iter().find(|e| e.member == *member)
+        && !is_only_choice
+        && handicap::is_passed_over(view, all, answer)
+        && !has_manual_commits(view.state, answer, view.server_of(member))
+    {
         return false;
     }
     if member.node == view.me.node {
@@ -258,26 +283,36 @@ pub(crate) fn fit<'a>(
 }
 
 /// Chooses the named candidate, or else ranks `fits` (docs/internals/protocol.md, "Choosing the candidate").
-/// With `patient`, returns `None` instead of passing over a member that an operator named.
-pub(crate) fn best<'a>(
+/// With `patient`, waits instead of passing over a member that an operator named.
+pub(crate) fn best<'a, 'b>(
     state: &ClusterState,
     fits: &[&'a Evidence],
     patient: bool,
-    readiness: impl Fn(&MemberId) -> CandidateReadiness,
-) -> Option<&'a Evidence> {
+    readiness: impl Fn(&MemberId) -> CandidateReadiness<'b>,
+) -> Result<&'a Evidence, WaitReason> {
     let leadership = &state.leadership;
     let (old, preferred) = (leadership.leader.as_ref(), named(state));
     if let Some(named) = fits.iter().find(|e| preferred == Some(&e.member.node)) {
-        return Some(named);
+        return Ok(named);
     }
     // Wait for the preferred candidate, except in a switchover whose target is the old primary itself.
     let awaited = leadership.preferred.is_some() || preferred.is_some_and(|node| !state.is_led_by(node));
     if awaited && patient {
-        return None;
+        return Err(WaitReason::Candidate);
     }
     let only_old = leadership.paused && !leadership.asked && old.is_some();
-    let allowed = fits.iter().filter(|e| !only_old || old == Some(&e.member));
-    allowed.max_by_key(|e| readiness(&e.member).candidate(state, e).rank(state, &e.member)).copied()
+    let allowed = || fits.iter().copied().filter(|e| !only_old || old == Some(&e.member));
+    let rank = |e: &&Evidence| readiness(&e.member).candidate(state, e).rank(state, &e.member);
+    // Electing another member would strand commits that clients have seen succeed. They may also be a mistake, so an
+    // operator decides.
+    let newest = allowed().filter_map(|e| e.position).max();
+    let manual = allowed()
+        .filter(|e| e.position == newest && has_manual_commits(state, e, readiness(&e.member).server));
+    match manual.max_by_key(rank) {
+        Some(manual) if leadership.asked => Ok(manual),
+        Some(manual) => Err(WaitReason::ManualCommits(manual.member.node.clone())),
+        None => allowed().max_by_key(rank).ok_or(WaitReason::Candidate),
+    }
 }
 
 /// Whether every reachable standby has answered, or `grace` has passed since the election became safe.
@@ -306,7 +341,9 @@ pub(crate) fn opening_rule(
     }
     let reported = |usable: fn(&Member) -> bool| -> BTreeSet<MemberId> {
         let follows = |e: &&Evidence| {
-            is_valid(state, state.leadership.term, e) && e.position.is_some_and(|p| p <= base)
+            is_valid(state, state.leadership.term, e)
+                && e.position.is_some_and(|p| p <= base)
+                && state.manual_promotion(&e.lineage).is_none()
         };
         let others =
             all.iter().filter(|e| e.member != *leader && state.member(&e.member).is_some_and(usable));

@@ -8,15 +8,16 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use cluster::command::Evidence;
+use cluster::mutant::{Mutant, on};
 use cluster::recruited::is_valid;
-use cluster::{Action, ClusterState, MemberId, Position, Term};
+use cluster::{Action, ClusterState, Lineage, MemberId, Position, Term};
 
 use crate::election::ballot::{
     CandidateReadiness, ELECT_GRACE, awaits_preferred, best, candidate, evidence, fit, is_settled,
-    may_be_chosen, named,
+    may_be_chosen, named, required,
 };
-use crate::election::wal_trust;
 use crate::state::View;
+use crate::verdict::WaitReason;
 
 /// If the best candidate has not finished fetching after this long, the others try too.
 const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,21 +28,50 @@ const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn fast_forward(view: &View<'_>) -> Option<Action> {
     let (term, me) = (view.term(), view.my_id()?);
     let all = evidence(view, term);
-    let needed = wal_trust::needed_now(view, &all).ok()?;
-    if candidate(view, &all, needed).is_some() || !is_settled(view, &all, ELECT_GRACE) {
+    let needed = match required(view, &all) {
+        Ok(needed) => needed,
+        Err(WaitReason::UnreadableWal { .. }) => return repair(view, &all),
+        Err(_) => return None,
+    };
+    if candidate(view, &all, needed).is_ok() || !is_settled(view, &all, ELECT_GRACE) {
         return None;
     }
     let alive = |m: &MemberId| *m == me || view.fresh(m, view.timing().suspicion_ms).is_some();
     // While the election waits for the operator's chosen candidate, only that member fetches missing WAL.
     let named = named(view.state).filter(|_| awaits_preferred(view));
-    let may_lead = |m: &MemberId| may_be_chosen(view, m) && named.is_none_or(|n| m.node == *n);
+    let may_lead = |m: &MemberId| may_be_chosen(view, &all, m) && named.is_none_or(|n| m.node == *n);
     let (holder, behind) = holder_and_fetchers(view.state, term, &all, needed, alive, may_lead)?;
-    let first = best(view.state, &behind, true, |m| CandidateReadiness::lacking(view.missing_extensions(m)))?;
+    let first = best(view.state, &behind, true, |m| CandidateReadiness::of(view.server_of(m))).ok()?;
     let waited = view.timers.recruited_since.is_some_and(|t| view.now.since(t) >= FIRST_FETCH_TIMEOUT);
     let mine = behind.iter().find(|e| e.member == me).filter(|_| first.member == me || waited)?;
+    fetch(view, mine, holder)
+}
+
+/// Fetches the damaged part of the local WAL from a member that has it. The rest may then be readable again.
+fn repair(view: &View<'_>, all: &[Evidence]) -> Option<Action> {
+    if view.server()?.wal_damage.is_none() || on(Mutant::DamageUnrepaired) {
+        return None;
+    }
+    let valid = || all.iter().filter(|e| is_valid(view.state, view.term(), e));
+    let mine = valid().find(|e| e.member.node == view.me.node)?;
+    let end = mine.position?;
+    let holders = valid().filter(|e| {
+        view.fresh(&e.member, view.timing().suspicion_ms).is_some()
+            && e.position > Some(end)
+            && mine.lineage.can_follow(end.lsn, &supervised_lineage(view.state, e))
+    });
+    fetch(view, mine, holders.max_by_key(|e| e.position)?)
+}
+
+fn fetch(view: &View<'_>, mine: &Evidence, holder: &Evidence) -> Option<Action> {
     let (from, to) = (mine.position?.lsn, holder.position?.lsn);
-    let (timeline, holder) = (holder.lineage.timeline, holder.member.clone());
-    Some(Action::FastForward { term, holder, timeline, from, to })
+    let timeline = supervised_lineage(view.state, holder).timeline;
+    Some(Action::FastForward { term: view.term(), holder: holder.member.clone(), timeline, from, to })
+}
+
+/// The history of the position in `e`, without the timeline of a manual promotion.
+pub(crate) fn supervised_lineage(state: &ClusterState, e: &Evidence) -> Lineage {
+    state.manual_promotion(&e.lineage).map_or_else(|| e.lineage.clone(), |manual| manual.supervised)
 }
 
 /// If no candidate has WAL up to the position `needed`, returns a member that has this WAL, and the
@@ -60,6 +90,10 @@ pub(crate) fn holder_and_fetchers<'a>(
     if behind.iter().any(|e| e.position >= Some(needed)) {
         return None;
     }
-    behind.retain(|e| e.position.is_some_and(|p| e.lineage.can_follow(p.lsn, &holder.lineage)));
+    let lineage = supervised_lineage(state, holder);
+    behind.retain(|e| {
+        state.manual_promotion(&e.lineage).is_none()
+            && e.position.is_some_and(|p| e.lineage.can_follow(p.lsn, &lineage))
+    });
     Some((holder, behind))
 }

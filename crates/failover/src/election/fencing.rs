@@ -40,7 +40,9 @@ fn fence_non_primary(view: &View<'_>) -> Option<Action> {
     let resigned = view.me.promises.resigned;
     let elected = view.my_id().and_then(|me| view.state.last_elected(&me)).unwrap_or(Term(0));
     let read_write = matches!(view.server_state(), ServerState::Primary | ServerState::Promoting);
-    if read_write || (resigned < elected && !on(Mutant::QuietPast)) {
+    // Only a stopped server shows whether anything was committed after a manual promotion.
+    let is_unexamined = view.server_state() == ServerState::Standby && view.manual_promotion().is_some();
+    if read_write || is_unexamined || (resigned < elected && !on(Mutant::QuietPast)) {
         return Some(Action::Fence { term: elected.max(resigned) });
     }
     None
@@ -93,6 +95,7 @@ fn reason_to_kill(view: &View<'_>) -> Option<&'static str> {
         ServerState::Standby if left_elected_timeline(view) => {
             Some("it is not on the timeline that it was elected on")
         }
+        ServerState::Standby if cannot_read_elected_wal(view) => Some("its WAL is damaged"),
         ServerState::Primary
         | ServerState::Promoting
         | ServerState::Standby
@@ -113,6 +116,12 @@ fn reason_to_kill(view: &View<'_>) -> Option<&'static str> {
         ))
         .or(rule_stuck.then_some("no synchronous standby replied, and replacing them requires a new term"))
         .or_else(|| isolated().then_some("its standbys could not reach it"))
+}
+
+/// Whether damage was found after the election, before the position with which this member won it.
+fn cannot_read_elected_wal(view: &View<'_>) -> bool {
+    let damage = view.server().and_then(|server| server.wal_damage);
+    view.state.election().zip(damage).is_some_and(|(election, damage)| damage.at < election.base.lsn)
 }
 
 /// Whether the local server is on a different timeline than the one on which it was elected.

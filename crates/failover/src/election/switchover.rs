@@ -14,12 +14,12 @@ use core::time::Duration;
 
 use cluster::backup::NO_ROOM_FOR_BACKLOG;
 use cluster::command::{Ballot, Change, Evidence};
-use cluster::report::{LeaderReport, Report, ServerState, StandbyProgress};
+use cluster::report::{LeaderReport, Report, ServerReport, ServerState, StandbyProgress};
 use cluster::state::{Phase, Switchover};
 use cluster::{Action, ClusterState, Durability, MemberId, NodeId, SyncRule, Timeline};
 
 use crate::election::ballot::evidence;
-use crate::election::ranking::{Candidate, EXTENSIONS_LEVEL};
+use crate::election::ranking::{Candidate, EXTENSIONS_LEVEL, handicap};
 use crate::election::volumes;
 use crate::state::retry::ActionKind;
 use crate::state::{KEEP_UP_MS, SwitchoverProgress, View, bytes_in};
@@ -123,6 +123,9 @@ pub(crate) fn obstacle(view: &View<'_>, to: &NodeId) -> String {
     if id.as_ref().is_some_and(|id| volumes::is_disqualified(view, id)) {
         return alloc::format!("a volume of {to} had failed");
     }
+    if let Some(why) = id.as_ref().and_then(|id| inability(view, id)) {
+        return alloc::format!("{to} could not serve as the primary: {why}");
+    }
     let is_close = id.as_ref().is_some_and(|id| successors(view).can_catch_up(id));
     match id.map(|id| successors(view).lag_bytes(&id)) {
         None => alloc::format!("the agent of {to} was unreachable"),
@@ -144,9 +147,8 @@ fn choose_target(view: &View<'_>) -> Decision {
 
 /// The best standby that is ready and has every logical slot.
 fn best_successor(view: &View<'_>) -> Option<MemberId> {
-    successors(view).choose(ready_standbys(view).filter(|id| lacking_slot(view, id).is_none()), |id| {
-        view.missing_extensions(id)
-    })
+    successors(view)
+        .choose(ready_standbys(view).filter(|id| lacking_slot(view, id).is_none()), |id| view.server_of(id))
 }
 
 fn ready_standbys<'a>(view: &'a View<'_>) -> impl Iterator<Item = MemberId> + 'a {
@@ -163,7 +165,7 @@ pub(crate) fn lost_slot(view: &View<'_>, to: Option<&NodeId>) -> Option<String> 
     let successor = match to {
         Some(to) => view.state.member_id(to),
         None => best_successor(view)
-            .or_else(|| successors(view).choose(ready_standbys(view), |id| view.missing_extensions(id))),
+            .or_else(|| successors(view).choose(ready_standbys(view), |id| view.server_of(id))),
     }?;
     let slot = lacking_slot(view, &successor)?;
     Some(alloc::format!("{} would lose logical slot {slot}", successor.node))
@@ -188,10 +190,12 @@ pub(crate) fn lost_backlog(view: &View<'_>) -> Option<String> {
         .map(ToString::to_string)
 }
 
-/// Whether the best target of a switchover lacks more extensions than this primary.
-pub(crate) fn would_lose_extension(view: &View<'_>) -> bool {
-    let pair = best_successor(view).zip(view.my_id()).filter(|_| view.state.level >= EXTENSIONS_LEVEL);
-    pair.is_some_and(|(best, me)| view.missing_extensions(&best) > view.missing_extensions(&me))
+/// Whether the best target of a switchover lacks more extensions than this primary, or has a greater handicap.
+pub(crate) fn would_serve_worse(view: &View<'_>) -> bool {
+    let Some((best, me)) = best_successor(view).zip(view.my_id()) else { return false };
+    let missing = |id| view.server_of(id).map_or(0, |server| server.missing_extensions.len());
+    let handicap = |id| handicap(view.state, id, view.server_of(id));
+    (view.state.level >= EXTENSIONS_LEVEL && missing(&best) > missing(&me)) || handicap(&best) > handicap(&me)
 }
 
 /// Whether any standby is ready to be the target of a switchover.
@@ -223,12 +227,12 @@ impl<'a> Successors<'a> {
         lag < READY_LAG_BYTES_MAX.max(bytes_in(catch_up_limit_ms(self.state), row.replay_rate))
     }
 
-    /// The best target among the eligible synchronous standbys in `ready`: fewest missing extensions, then
-    /// highest priority, then least lag.
-    pub fn choose(
+    /// The best target among the eligible synchronous standbys in `ready`: least handicap, then fewest
+    /// missing extensions, then highest priority, then least lag.
+    pub fn choose<'b>(
         &self,
         ready: impl Iterator<Item = MemberId>,
-        missing_extensions: impl Fn(&MemberId) -> usize,
+        server: impl Fn(&MemberId) -> Option<&'b ServerReport>,
     ) -> Option<MemberId> {
         let may = |id: &MemberId| {
             let fit = self.state.member(id).is_some_and(|m| m.is_data_voter() && m.leads());
@@ -237,8 +241,7 @@ impl<'a> Successors<'a> {
         let key = |id: &MemberId| {
             Candidate::<()> {
                 lag_bytes: self.lag_bytes(id).unwrap_or(u64::MAX),
-                missing_extensions: missing_extensions(id),
-                ..Candidate::default()
+                ..Candidate::of(self.state, id, server(id))
             }
             .rank(self.state, id)
         };
@@ -255,7 +258,13 @@ pub(crate) fn is_ready(view: &View<'_>, node: &NodeId) -> bool {
     let Some(id) = view.state.member_id(node) else { return false };
     let stays = view.state.member(&id).is_some_and(|m| m.is_data_voter() && !m.reinit);
     let heard = view.fresh(&id, view.timing().suspicion_ms).is_some();
-    stays && heard && !volumes::is_disqualified(view, &id) && successors(view).can_catch_up(&id)
+    let is_able = !volumes::is_disqualified(view, &id) && inability(view, &id).is_none();
+    stays && heard && is_able && successors(view).can_catch_up(&id)
+}
+
+fn inability<'a>(view: &View<'a>, member: &MemberId) -> Option<&'a str> {
+    let server = view.server_of(member)?;
+    if server.wal_damage.is_some() { Some("its WAL is damaged") } else { server.cannot_serve.as_deref() }
 }
 
 /// Re-elects the old primary after a switchover to itself, which restarts its server. It keeps its

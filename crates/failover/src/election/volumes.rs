@@ -29,7 +29,7 @@ pub(crate) fn is_disqualified(view: &View<'_>, member: &MemberId) -> bool {
 }
 
 /// Whether writes would fail with `member` as the primary.
-fn is_impaired(view: &View<'_>, member: &MemberId) -> bool {
+pub(crate) fn is_impaired(view: &View<'_>, member: &MemberId) -> bool {
     faults_of(view, member).iter().any(VolumeFault::blocks_writes)
 }
 

@@ -53,8 +53,7 @@ pub fn standby_step(view: &View<'_>) -> Option<Decision> {
     if !enough && !view.state.restart_anyway {
         return Some(Decision::wait(WaitReason::OtherSyncStandbys));
     }
-    // While failover is paused, the standby stays synchronous, and the others acknowledge commits.
-    if enough && view.state.is_in_rules(&me) && !view.state.leadership.paused {
+    if enough && view.state.is_in_rules(&me) {
         return Some(Decision { wants_out: true, ..Decision::wait(WaitReason::LeavingRule) });
     }
     let restart = Action::Restart { pid: server.postmaster_pid, term: view.term(), leader: leader.clone() };
@@ -107,7 +106,7 @@ pub fn lead(view: &View<'_>) -> Option<Change> {
     let in_place = view.state.restart_leader_first
         || !has_successors(view.state, next)
         || switchover::lost_slot(view, None).is_some()
-        || switchover::would_lose_extension(view)
+        || switchover::would_serve_worse(view)
         || switchover::lost_backlog(view).is_some();
     let to = in_place.then(|| next.clone());
     (in_place || switchover::has_ready(view)).then_some(Change::Switchover {

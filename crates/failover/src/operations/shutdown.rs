@@ -191,7 +191,7 @@ fn best(snapshot: ClusterSnapshot<'_>, me: &NodeId, candidates: &[MemberId]) -> 
     let ready: Vec<MemberId> = streaming.filter(accepted).cloned().collect();
     let lacks_slot =
         |id: &MemberId| report(snapshot, &id.node).and_then(|r| r.server.as_ref()?.lacking_slot()).is_some();
-    let missing = |id: &MemberId| snapshot.missing_extensions(id);
-    let complete = successors.choose(ready.iter().filter(|id| !lacks_slot(id)).cloned(), missing);
-    complete.or_else(|| successors.choose(ready.into_iter(), missing)).map(|id| id.node)
+    let server = |id: &MemberId| snapshot.server_of(id);
+    let complete = successors.choose(ready.iter().filter(|id| !lacks_slot(id)).cloned(), server);
+    complete.or_else(|| successors.choose(ready.into_iter(), server)).map(|id| id.node)
 }

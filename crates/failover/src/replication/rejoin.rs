@@ -10,6 +10,7 @@ use core::time::Duration;
 
 use cluster::command::{Change, Kind, Member, MemberState};
 use cluster::election_state::RebuildMethod;
+use cluster::manual_promotion::QUARANTINE_PREFIX;
 use cluster::mutant::{Mutant, on};
 use cluster::report::{ServerReport, ServerState};
 use cluster::state::{Election, Phase};
@@ -59,6 +60,7 @@ pub fn rejoin(view: &View<'_>) -> Decision {
         }
         RejoinStep::Follow => follow(view, &upstream::choose(view, leader), server),
         RejoinStep::Wait(why) => Decision::wait(why),
+        RejoinStep::Quarantine(why) => quarantine(view, &me, server, why),
         RejoinStep::Rewind => rebuild(view, &me, record, leader, false),
         RejoinStep::Clone => rebuild(view, &me, record, leader, true),
         RejoinStep::Repair => repair(view, &me, record, server, leader),
@@ -161,6 +163,7 @@ enum RejoinStep {
     Rewind,
     Clone,
     Repair,
+    Quarantine(String),
     Wait(WaitReason),
 }
 
@@ -192,8 +195,14 @@ fn next_step(view: &View<'_>, record: &Member, server: &ServerReport, leader: &M
     if server.streaming == Some(view.term()) {
         return RejoinStep::Follow;
     }
+    if let Some(step) = after_manual_promotion(view, record, server, leader) {
+        return step;
+    }
     let clone_due = reclone::is_due(view);
     if view.me.rebuilt == view.term() && !reclone::keeps_failing(view) {
+        if has_rewind_failed(view, server) {
+            return RejoinStep::Clone;
+        }
         return if clone_due && view.leader_is_up() { RejoinStep::Repair } else { RejoinStep::Follow };
     }
     let Some(lineage) = view.leader_lineage() else {
@@ -206,7 +215,8 @@ fn next_step(view: &View<'_>, record: &Member, server: &ServerReport, leader: &M
         (true, _) | (_, true) if !view.leader_is_up() => {
             RejoinStep::Wait(WaitReason::Opening(leader.node.clone()))
         }
-        (true, _) if rewind_attempts_exhausted(view) => RejoinStep::Clone,
+        // `pg_rewind` finds the pages to replace by reading the local WAL.
+        (true, _) if rewind_attempts_exhausted(view) || server.wal_damage.is_some() => RejoinStep::Clone,
         // A rewind would keep the hint bits of commits that a restore has discarded. A delayed standby may not have
         // replayed them, and then only removes WAL.
         (true, _) if view.state.is_superseded(server) && record.tags.delay_s == 0 => RejoinStep::Clone,
@@ -214,6 +224,45 @@ fn next_step(view: &View<'_>, record: &Member, server: &ServerReport, leader: &M
         (false, true) => RejoinStep::Repair,
         (false, false) => RejoinStep::Follow,
     }
+}
+
+/// The next step of a member whose server was promoted without an election; `None` for any other member.
+fn after_manual_promotion(
+    view: &View<'_>,
+    record: &Member,
+    server: &ServerReport,
+    leader: &MemberId,
+) -> Option<RejoinStep> {
+    let manual = view.manual_promotion()?;
+    // After a rebuild, the WAL can end on an adopted timeline until the rest is streamed.
+    if view.me.rebuilt == view.term() {
+        return None;
+    }
+    let Some(lineage) = view.leader_lineage().filter(|_| view.leader_is_up()) else {
+        return Some(RejoinStep::Wait(WaitReason::Opening(leader.node.clone())));
+    };
+    // The commits of a member that was declared dead have been given up. Its history may come from another store.
+    let is_given_up = record.state == MemberState::Clone
+        && view.state.last_lossy_term().is_some_and(|term| term > view.me.promises.attached);
+    if manual.may_have_commits(server) && !record.reinit && !is_given_up && !on(Mutant::ManualDiscarded) {
+        let before = if record.state == MemberState::Voter { "" } else { "before it had caught up, " };
+        let at = manual.position.lsn;
+        let why =
+            alloc::format!("{before}{QUARANTINE_PREFIX} at {at}, and has commits that the primary lacks");
+        return Some(RejoinStep::Quarantine(why));
+    }
+    // `pg_rewind` cannot tell two timelines apart that have the same ID and switch point.
+    let is_ambiguous = lineage.contains(server.lineage.timeline);
+    Some(if is_ambiguous || rewind_attempts_exhausted(view) { RejoinStep::Clone } else { RejoinStep::Rewind })
+}
+
+/// Whether a rewound server has started, and still cannot follow the primary.
+fn has_rewind_failed(view: &View<'_>, server: &ServerReport) -> bool {
+    view.me.rewound
+        && server.state == ServerState::Standby
+        && view.leader_is_up()
+        && view.leader_lineage().is_some_and(|lineage| diverged(server, &lineage))
+        && !on(Mutant::RewindTrusted)
 }
 
 fn rewind_attempts_exhausted(view: &View<'_>) -> bool {
@@ -225,7 +274,14 @@ fn rewind_attempts_exhausted(view: &View<'_>) -> bool {
 fn diverged(server: &ServerReport, leader: &Lineage) -> bool {
     let unknown = server.lineage.timeline == Timeline(0);
     let history_file_missing = leader.ancestors.is_empty() && leader.timeline == server.lineage.timeline;
-    !unknown && !history_file_missing && !server.lineage.can_follow(server.end, leader)
+    // The data files can hold changes from WAL that is no longer readable.
+    let damage_diverges = server.wal_damage.is_some_and(|damage| match leader.end_of(damage.timeline) {
+        Some(switch) => damage.reached > switch,
+        None => damage.timeline != leader.timeline,
+    });
+    let can_follow =
+        server.lineage.can_follow(server.end, leader) && (!damage_diverges || on(Mutant::DamagedFollows));
+    !unknown && !history_file_missing && !can_follow
 }
 
 /// Returns the primary if it is reachable, yet the running local server has received no WAL from it for too
@@ -250,7 +306,10 @@ pub fn stranded_by<'a>(view: &View<'a>) -> Option<&'a MemberId> {
 /// one is useful for its old data.
 fn waits_in_vain(view: &View<'_>) -> bool {
     let is_ordinary = view.my_member().is_some_and(|m| m.tags.upstream.is_none() && m.tags.delay_s == 0);
-    is_ordinary && view.me.wal_missing_on.as_ref().is_some_and(|on| view.other_leader() == Some(on))
+    let is_missing = view.me.wal_missing_on.as_ref().is_some_and(|on| view.other_leader() == Some(on));
+    // Streaming replaces damaged WAL at once, unless the primary's copy is damaged too.
+    let is_damaged = view.server().is_some_and(|server| server.wal_damage.is_some());
+    is_ordinary && (is_missing || is_damaged)
 }
 
 /// Whether the standby has nothing to replay and has received no WAL for `limit` while the primary was up.
@@ -281,6 +340,10 @@ fn foreign(view: &View<'_>, me: &MemberId, record: &Member, server: &ServerRepor
     if record.reinit {
         return None;
     }
+    Some(quarantine(view, me, server, why))
+}
+
+fn quarantine(view: &View<'_>, me: &MemberId, server: &ServerReport, why: String) -> Decision {
     let state = MemberState::Quarantined { why: why.clone() };
     let change = Change::SetMemberState {
         member: me.clone(),
@@ -288,7 +351,7 @@ fn foreign(view: &View<'_>, me: &MemberId, record: &Member, server: &ServerRepor
         attached: view.me.promises.attached,
         rebuilt: None,
     };
-    Some(Decision { command: Some(change), ..stopped(server, WaitReason::Operator(why)) })
+    Decision { command: Some(change), ..stopped(server, WaitReason::Operator(why)) }
 }
 
 /// Why the stopped server must be neither started nor re-cloned, unless an operator requests a re-clone.

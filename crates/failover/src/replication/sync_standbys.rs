@@ -153,6 +153,9 @@ fn wanted(view: &View<'_>, current: &SyncRule) -> (SyncRule, BTreeSet<NodeId>) {
     if view.state.settings.durability == Durability::Async {
         return (SyncRule::leader_only(), BTreeSet::new());
     }
+    if view.state.leadership.paused && on(Mutant::PausedRule) {
+        return (current.clone(), BTreeSet::new());
+    }
     let mut agreed_by = BTreeSet::new();
     let mut standbys: BTreeSet<MemberId> = BTreeSet::new();
     let stalls = !view.can_be_satisfied(current);
@@ -162,10 +165,7 @@ fn wanted(view: &View<'_>, current: &SyncRule) -> (SyncRule, BTreeSet<NodeId>) {
                 standbys.insert(member.clone());
             }
             StandbyHealth::Leaving => {}
-            StandbyHealth::Gone(by)
-                if (by.is_empty() && !on(Mutant::AloneShrinks))
-                    || (view.state.leadership.paused && !on(Mutant::PausedShrink)) =>
-            {
+            StandbyHealth::Gone(by) if by.is_empty() && !on(Mutant::AloneShrinks) => {
                 standbys.insert(member.clone());
             }
             StandbyHealth::Gone(by) => agreed_by.extend(by),
@@ -277,7 +277,7 @@ fn may_become_synchronous(view: &View<'_>, member: &MemberId) -> bool {
     // rebuilt while it holds acknowledged commits.
     let has_attached = |r: &Report| r.promises.promise <= view.term() && r.promises.attached >= view.term();
     let willing = report.is_some_and(|r| !r.wants_out && has_attached(r));
-    member.node != view.me.node && close && willing && !record.reinit && !view.state.leadership.paused
+    member.node != view.me.node && close && willing && !record.reinit
 }
 
 /// The next rule toward `wanted` that is safe in one reload. Standbys are added before `acks` is raised, and

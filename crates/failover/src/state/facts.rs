@@ -11,7 +11,7 @@ use cluster::epoch::{CutoverTask, ShutdownPoint};
 use cluster::report::{Grant, LeaderReport, Progress, RecruitReply, ServerReport, ServerState, VolumeFault};
 use cluster::standby_cluster::FollowAction;
 use cluster::state::FIRST_LEVEL;
-use cluster::{Action, ClusterState, ElectionState, Lsn, MemberId, NodeId, Term, Time};
+use cluster::{Action, ClusterState, ElectionState, Lsn, MemberId, NodeId, Position, Term, Time};
 
 use crate::state::cutover::CutoverProgress;
 use crate::state::own_wal::OwnWal;
@@ -42,6 +42,8 @@ pub struct LocalState {
     pub recruited: Option<RecruitReply>,
     /// Whether the local WAL may have been replaced by an older copy.
     pub wal: OwnWal,
+    /// The newest position that any primary is known to have acknowledged.
+    pub acknowledged: Option<Position>,
     /// This member's newest promise to stay out of elections, which backs the primary's read leases.
     pub granted: Option<Grant>,
     /// The newest `SyncRule` that this member has applied and verified as the primary.
@@ -147,6 +149,7 @@ impl LocalState {
             server: None,
             recruited: None,
             wal: OwnWal::default(),
+            acknowledged: None,
             granted: None,
             proof: None,
             leading: None,
@@ -225,6 +228,11 @@ impl LocalState {
         self.tracking.probed(now, server.replay);
         if self.server.as_ref().is_some_and(|old| ![0, server.postmaster_pid].contains(&old.postmaster_pid)) {
             self.wal.on_server_stopped();
+        }
+        // The answer to an election is valid only together with the damage that was known when it was given.
+        let damaged_at = |server: &ServerReport| server.wal_damage.map(|damage| damage.at);
+        if self.server.as_ref().and_then(damaged_at) != damaged_at(&server) {
+            self.recruited = None;
         }
         self.server = Some(server);
         self.leading = leading;

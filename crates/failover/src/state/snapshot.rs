@@ -2,7 +2,7 @@
 
 use alloc::collections::BTreeMap;
 
-use cluster::report::Report;
+use cluster::report::{Report, ServerReport};
 use cluster::{ClusterState, MemberId, NodeId};
 
 /// A member with a report younger than this cannot be declared dead.
@@ -47,9 +47,9 @@ impl<'a> ClusterSnapshot<'a> {
         self.reports.get(node).map(|(_, age)| *age)
     }
 
-    /// The number of extensions whose library `member` last reported as missing.
-    pub(crate) fn missing_extensions(&self, member: &MemberId) -> usize {
-        self.reports.get(&member.node).map_or(0, |(report, _)| report.missing_extensions().len())
+    /// The last report about the server of `member`.
+    pub(crate) fn server_of(&self, member: &MemberId) -> Option<&'a ServerReport> {
+        self.reports.get(&member.node)?.0.server.as_ref()
     }
 
     pub(crate) fn is_reachable(&self, member: &MemberId) -> bool {

@@ -4,6 +4,7 @@ use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 use cluster::command::Member;
+use cluster::manual_promotion::ManualPromotion;
 use cluster::mutant::{Mutant, on};
 use cluster::report::{LeaderReport, Report, ServerReport, ServerState};
 use cluster::state::Phase;
@@ -34,12 +35,17 @@ pub struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// The number of extensions whose library a member, which may be this one, last reported as missing.
-    pub(crate) fn missing_extensions(&self, member: &MemberId) -> usize {
+    /// The last report about the server of a member, which may be this one.
+    pub(crate) fn server_of(&self, member: &MemberId) -> Option<&'a ServerReport> {
         if member.node == self.me.node {
-            return self.server().map_or(0, |server| server.missing_extensions.len());
+            return self.server();
         }
-        self.peers.get(&member.node).map_or(0, |heard| heard.report.missing_extensions().len())
+        self.peers.get(&member.node)?.report.server.as_ref()
+    }
+
+    /// The manual promotion in the local data directory, if any.
+    pub(crate) fn manual_promotion(&self) -> Option<ManualPromotion> {
+        self.state.own_manual_promotion(self.server()?, self.me.promises.attached)
     }
 
     pub(crate) fn my_id(&self) -> Option<MemberId> {

@@ -65,6 +65,7 @@ pub fn state() -> ClusterState {
 
 fn election(term: u64, leader: &str, rule: &SyncRule) -> Election {
     Election {
+        adopts_parent: false,
         term: Term(term),
         leader: id(leader),
         tli: Timeline(term as u32 + 1),

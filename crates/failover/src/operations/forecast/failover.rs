@@ -5,16 +5,17 @@ use alloc::vec::Vec;
 
 use cluster::command::{Ballot, Change, Command, Evidence, Kind, Trigger};
 use cluster::recruited::is_valid;
-use cluster::report::ServerReport;
-use cluster::{ClusterState, CommandRefusal, MemberId, NodeId, Position, Term, Timeline};
+use cluster::report::{Report, ServerReport};
+use cluster::{ClusterState, CommandRefusal, Lsn, MemberId, NodeId, Position, Term};
 use derive_more::Display;
 
 use super::evidence::{expected_evidence, required_position};
 use super::loss::{self, Loss};
-use super::refusal::{AbsentMember, ForecastError};
+use super::refusal::ForecastError;
 use super::switchover::LAG_BYTES_MAX;
 use crate::election::ballot::{CandidateReadiness, best, fit, opening_rule};
-use crate::election::fast_forward::holder_and_fetchers;
+use crate::election::fast_forward::{holder_and_fetchers, supervised_lineage};
+use crate::election::ranking::handicap;
 use crate::state::{ALIVE_MS, ClusterSnapshot, REACHABLE_MS};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,8 +60,7 @@ pub fn failover(
     let heard = snapshot.reports.values().map(|(r, _)| r).filter(|r| snapshot.is_reachable(&r.member));
     let answers = heard.filter(|r| !after.leadership.written_off.contains(&r.member));
     let evidence: Vec<Evidence> = answers.map(|r| expected_evidence(snapshot, r, asked.term)).collect();
-    let needed = required_position(snapshot, &after, &evidence);
-    let needed = needed.ok_or_else(|| ForecastError::WouldLose(absent(snapshot, &after, &evidence)))?;
+    let needed = required_position(snapshot, &after, &evidence)?;
     let evidence = fast_forwarded(snapshot, &after, evidence, needed);
     let best = chosen(snapshot, &after, &evidence, needed)?;
     let (leader, base) = (best.member.clone(), best.position.unwrap_or_default());
@@ -70,7 +70,7 @@ pub fn failover(
         leader: leader.clone(),
         rule: opening_rule(&after, &leader, base, &evidence),
         parent_tli: best.lineage.timeline,
-        tli: Timeline(after.tli_next),
+        tli: after.timeline_after(&best.lineage),
         evidence: evidence.clone(),
     };
     after.apply(&command(Change::Elect(ballot)))?;
@@ -93,11 +93,15 @@ pub(super) fn fast_forwarded(
     let server = |node: &NodeId| snapshot.reports.get(node).and_then(|(r, _)| r.server.as_ref());
     let named = after.leadership.preferred.as_ref().filter(|node| server(node).is_some_and(keeps_up));
     let named = named.filter(|_| after.leadership.written_off.is_empty());
-    let may_lead = |m: &MemberId| heard(m) && named.is_none_or(|node| m.node == *node);
+    let handicap = |m: &MemberId| handicap(after, m, snapshot.server_of(m));
+    let least =
+        fit(after, term, &evidence, Position::default(), heard).iter().map(|e| handicap(&e.member)).min();
+    let may_lead =
+        |m: &MemberId| heard(m) && named.map_or(Some(handicap(m)) == least, |node| m.node == *node);
     let Some((holder, behind)) = holder_and_fetchers(after, term, &evidence, needed, heard, may_lead) else {
         return evidence;
     };
-    let (position, lineage) = (holder.position, holder.lineage.clone());
+    let (position, lineage) = (holder.position, supervised_lineage(after, holder));
     let behind: BTreeSet<MemberId> = behind.iter().map(|e| e.member.clone()).collect();
     for e in evidence.iter_mut().filter(|e| behind.contains(&e.member)) {
         (e.position, e.lineage) = (position, lineage.clone());
@@ -119,12 +123,18 @@ fn refuse_minority(snapshot: ClusterSnapshot<'_>) -> Result<(), ForecastError> {
 }
 
 /// Refuses to declare a member dead if it is reachable and has a usable copy of the data. A member that is
-/// quarantined or being rebuilt can be declared dead.
+/// quarantined, is being rebuilt or has damaged WAL can be declared dead.
 fn refuse_reachable_dead(
     snapshot: ClusterSnapshot<'_>,
     asked: &FailoverRequest,
 ) -> Result<(), ForecastError> {
     for node in &asked.accept_loss {
+        let has_lost_wal =
+            snapshot.reports.get(node).is_some_and(|(report, _)| has_lost_wal(snapshot, report));
+        if asked.to.as_ref() == Some(node) && !has_lost_wal {
+            let why = "the same request declares it dead".into();
+            return Err(CommandRefusal::CandidateUnfit { node: node.clone(), why }.into());
+        }
         let Some((report, heard_ms)) = snapshot.reports.get(node).filter(|(_, age)| *age < ALIVE_MS) else {
             continue;
         };
@@ -134,29 +144,28 @@ fn refuse_reachable_dead(
         let witness = snapshot.state.members.get(node).is_some_and(|m| m.kind == Kind::Witness);
         let counts =
             witness || is_valid(snapshot.state, asked.term, &expected_evidence(snapshot, report, asked.term));
-        if id.as_ref() == Some(&report.member) && needed && counts {
+        if id.as_ref() == Some(&report.member) && needed && counts && !has_lost_wal {
             return Err(ForecastError::Alive { node: node.clone(), heard_ms: *heard_ms });
         }
     }
     Ok(())
 }
 
+/// Whether the sender of `report` has damaged WAL, or has less than it acknowledged as the primary.
+pub(super) fn has_lost_wal(snapshot: ClusterSnapshot<'_>, report: &Report) -> bool {
+    let Some(server) = report.server.as_ref().filter(|server| server.end > Lsn::ZERO) else { return false };
+    let acknowledged = snapshot.reports.values().filter_map(|(report, _)| report.acknowledged).max();
+    let is_behind_itself = acknowledged.is_some_and(|position| {
+        let is_own =
+            snapshot.state.rules.iter().any(|r| r.term == position.term && r.leader == report.member);
+        is_own && report.promises.resigned >= position.term && server.end < position.lsn
+    });
+    server.wal_damage.is_some() || is_behind_itself
+}
+
 /// Whether an active `SyncRule` lists `node` under a former member ID. That ID can never send a report again.
 fn has_lost_incarnation(state: &ClusterState, node: &NodeId) -> bool {
     state.needed().filter(|m| m.node == *node).any(|m| state.member(m).is_none())
-}
-
-/// The members that the election needs but that have no valid position.
-pub(super) fn absent(
-    snapshot: ClusterSnapshot<'_>,
-    after: &ClusterState,
-    evidence: &[Evidence],
-) -> Vec<AbsentMember> {
-    let counts =
-        |m: &MemberId| evidence.iter().any(|e| e.member == *m && is_valid(after, after.leadership.term, e));
-    let gone = after.needed().filter(|m| !after.leadership.written_off.contains(*m) && !counts(m));
-    let nodes: BTreeSet<NodeId> = gone.map(|m| m.node.clone()).collect();
-    nodes.into_iter().map(|node| AbsentMember { heard_ms: snapshot.age(&node), node }).collect()
 }
 
 /// The election report of the member that would be elected.
@@ -181,6 +190,6 @@ pub(super) fn chosen<'a>(
         return Err(CommandRefusal::CandidateUnfit { node: node.clone(), why: why.into() }.into());
     }
     let why = "no reachable member is eligible and has all required WAL";
-    best(after, &fits, true, |m| CandidateReadiness::lacking(snapshot.missing_extensions(m)))
-        .ok_or(CommandRefusal::NoCandidate(why.into()).into())
+    best(after, &fits, true, |m| CandidateReadiness::of(snapshot.server_of(m)))
+        .map_err(|_| CommandRefusal::NoCandidate(why.into()).into())
 }

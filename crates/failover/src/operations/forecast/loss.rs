@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use cluster::command::Evidence;
-use cluster::{ClusterState, NodeId};
+use cluster::{ClusterState, NodeId, Position};
 
 use super::evidence::{expected_evidence, required_position};
 use crate::state::ClusterSnapshot;
@@ -67,8 +67,9 @@ pub(super) fn of(
 ) -> Loss {
     let mut careful = after.clone();
     careful.leadership.written_off.clear();
+    careful.leadership.gives_up_damaged_wal = false;
     let base = best.position.unwrap_or_default();
-    if required_position(snapshot, &careful, evidence).is_some_and(|needed| base >= needed) {
+    if required_position(snapshot, &careful, evidence).is_ok_and(|needed| base >= needed) {
         return Loss::Nothing;
     }
     let data = |n: &&NodeId| snapshot.state.members.get(*n).is_some_and(|m| m.kind.keeps_wal());
@@ -76,6 +77,8 @@ pub(super) fn of(
         let reported = snapshot.reports.get(node);
         let known_bytes = reported.and_then(|(r, _)| {
             let p = expected_evidence(snapshot, r, after.leadership.term).position?;
+            let reached = r.server.as_ref().and_then(|s| s.wal_damage).map_or(p.lsn, |damage| damage.reached);
+            let p = Position::new(p.term, reached);
             (p.term <= base.term).then(|| if p < base { 0 } else { p.lsn.bytes_past(base.lsn) })
         });
         WalAtRisk { node: node.clone(), known_bytes, heard_ms: snapshot.age(node) }

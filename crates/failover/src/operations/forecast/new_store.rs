@@ -11,7 +11,7 @@ use cluster::command::{Evidence, Kind, Member};
 use cluster::{ClusterState, CommandRefusal, Lsn, NodeId, StoreId, Term};
 
 use super::evidence::{expected_evidence, required_position};
-use super::failover::{FailoverForecast, absent, chosen, fast_forwarded};
+use super::failover::{FailoverForecast, chosen, fast_forwarded};
 use super::loss;
 use super::refusal::{AbsentMember, ForecastError};
 use crate::state::{ALIVE_MS, ClusterSnapshot};
@@ -81,6 +81,11 @@ impl NewStoreError {
                 "Nothing was changed. If all of these members are permanently lost, run: tanist \
                  force-new-store --dead {}",
                 list(dead)
+            ),
+            Self::NoElection(ForecastError::WouldLose(absent)) if !absent.is_empty() => alloc::format!(
+                "Nothing was changed. Retry when 'tanist status' shows a WAL position for {0}. To continue without \
+                 the commits of {0}, stop Tanist there and extend the list after --dead",
+                list(absent.iter().map(|member| &member.node))
             ),
             Self::NoElection(why) => why.advice(),
         }
@@ -230,8 +235,7 @@ fn elected(
     let data = |n: &NodeId| after.members.get(n).is_some_and(|m| m.kind != Kind::Witness);
     let evidence: Vec<Evidence> =
         heard.filter(|r| data(&r.member.node)).map(|r| expected_evidence(snapshot, r, term)).collect();
-    let needed = required_position(snapshot, after, &evidence);
-    let needed = needed.ok_or_else(|| ForecastError::WouldLose(absent(snapshot, after, &evidence)))?;
+    let needed = required_position(snapshot, after, &evidence)?;
     let evidence = fast_forwarded(snapshot, after, evidence, needed);
     let best = chosen(snapshot, after, &evidence, needed)?;
     let loss = loss::of(snapshot, after, &evidence, best, dead);

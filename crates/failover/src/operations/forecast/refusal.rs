@@ -4,7 +4,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
-use cluster::{CommandRefusal, NodeId, SyncRule};
+use cluster::{CommandRefusal, Lsn, NodeId, SyncRule};
 use derive_more::{Display, From};
 
 use crate::standby_cluster::forecast::StandbyError;
@@ -20,6 +20,9 @@ pub enum ForecastError {
     /// The election needs reports from these unavailable members.
     #[display("a failover now could lose acknowledged commits{}", held_by(_0))]
     WouldLose(Vec<AbsentMember>),
+    /// No member that could take over can read all WAL that may hold acknowledged commits.
+    #[display("a failover now could lose acknowledged commits: {_0}")]
+    UnreadableWal(UnreadableWal),
     #[display("no quorum for a failover: only {heard} of {members} agents are reachable")]
     NoMajority { heard: usize, members: usize },
     /// The member to re-clone is a synchronous standby that no other can replace.
@@ -46,6 +49,7 @@ impl ForecastError {
             Self::Refused(why) => why.code(),
             Self::Alive { .. } => "TAN0123",
             Self::WouldLose(_) => "TAN0617",
+            Self::UnreadableWal(_) => "TAN0688",
             Self::NoMajority { .. } => "TAN0124",
             Self::Standby(why) => why.code,
             Self::Needed(_) => "TAN0625",
@@ -77,6 +81,14 @@ impl ForecastError {
                 "Omit {node} from --accept-loss. To retire its host, first stop its agent and PostgreSQL, \
                  or run 'tanist member remove {node}'"
             ),
+            Self::UnreadableWal(UnreadableWal::OnStandbys) => {
+                "Nothing was changed. Keep the primary running: the standbys are repaired from it automatically".into()
+            }
+            Self::UnreadableWal(UnreadableWal::Everywhere { .. }) => {
+                "Nothing was changed. Bring the unreachable members back online, or accept the loss with the command \
+                 that 'tanist status' shows"
+                    .into()
+            }
             Self::NoMajority { .. } => {
                 "Start agents until a majority is reachable. A witness on a new host counts only after it \
                  has joined"
@@ -105,6 +117,15 @@ fn held_by(absent: &[AbsentMember]) -> String {
     }
     let all: Vec<String> = absent.iter().map(ToString::to_string).collect();
     alloc::format!(" that exist only on an unavailable member: {}", all.join(", "))
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
+pub enum UnreadableWal {
+    /// The primary still runs. It sent the damaged WAL, and so may be unable to recover once it is stopped.
+    #[display("the WAL of the standbys is damaged, and that of the primary may be too")]
+    OnStandbys,
+    #[display("no reachable member can read the WAL between {readable} and {needed}")]
+    Everywhere { needed: Lsn, readable: Lsn },
 }
 
 /// A member that is unreachable or has no valid WAL position.
@@ -137,19 +158,12 @@ pub struct RequiredStandby {
     /// Whether the standby is currently replying to the primary.
     pub acknowledges: bool,
     pub rule: SyncRule,
-    /// Another standby streams, but cannot become synchronous while failover is paused.
-    pub paused: bool,
     /// The standbys that could replace this one if they returned.
     pub away: Vec<NodeId>,
 }
 
 impl RequiredStandby {
     fn advice(&self) -> String {
-        if self.paused {
-            return "Nothing was changed. Run 'tanist resume' first: no synchronous standby is added while \
-                 failover is paused"
-                .into();
-        }
         let names: Vec<&str> = self.away.iter().map(NodeId::as_str).collect();
         let Some(first) = names.first() else {
             return "Nothing was changed. Retry when another standby is streaming".into();

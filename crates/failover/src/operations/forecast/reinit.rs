@@ -66,10 +66,8 @@ pub fn reinit(
     let Some(leading) = leading else { return Ok(ReinitImpact::Later) };
     let others = state.members.iter().filter(|(n, m)| **n != *node && **n != leader.node && stays(m));
     let others: Vec<MemberId> = others.filter_map(|(n, _)| state.member_id(n)).collect();
-    // As in `sync_standbys::wanted`, no standby becomes synchronous while failover is paused.
     let takes_its_place = |m: &MemberId| {
-        let may = newest.rule.names(m) || !state.leadership.paused;
-        may && state.member(m).is_some_and(|m| m.is_wal_voter() && !m.reinit) && replies(snapshot, leading, m)
+        state.member(m).is_some_and(|m| m.is_wal_voter() && !m.reinit) && replies(snapshot, leading, m)
     };
     if others.iter().any(takes_its_place) {
         return Ok(ReinitImpact::Leaves);
@@ -85,10 +83,9 @@ pub fn reinit(
     if !lone && !state.must_leave_rules_to_rebuild(&id, attached(snapshot, &id)) {
         return Ok(ReinitImpact::Free);
     }
-    let paused = others.iter().any(|m| replies(snapshot, leading, m));
     let away = others.into_iter().map(|m| m.node).collect();
     let (node, rule) = (node.clone(), newest.rule.clone());
-    Err(ForecastError::Needed(RequiredStandby { node, acknowledges, rule, paused, away }))
+    Err(ForecastError::Needed(RequiredStandby { node, acknowledges, rule, away }))
 }
 
 /// Whether a re-clone is allowed to delete the old data directory of `node` first, if there is no room for

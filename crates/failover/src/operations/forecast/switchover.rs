@@ -42,7 +42,7 @@ pub fn switchover(
     let mut ready = asked.filter(|m| unready(snapshot, &successors, m).is_none());
     let best = match to {
         Some(_) => ready.next().cloned(),
-        None => successors.choose(ready.cloned(), |m| snapshot.missing_extensions(m)),
+        None => successors.choose(ready.cloned(), |m| snapshot.server_of(m)),
     };
     let why = if why_not.is_empty() { "no other data member is eligible".into() } else { why_not.join(", ") };
     best.map(|m| m.node).ok_or(CommandRefusal::NoCandidate(why.into()))
