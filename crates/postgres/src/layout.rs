@@ -89,6 +89,12 @@ impl NodeDir {
         self.pgdata.clone()
     }
 
+    /// Where WAL is saved before it is discarded.
+    #[must_use]
+    pub fn lost(&self) -> PathBuf {
+        self.dir.join("lost")
+    }
+
     /// Where `initdb` or a clone stages a new data directory: always on the file system of `pgdata`.
     #[must_use]
     pub fn pgdata_new(&self) -> PathBuf {

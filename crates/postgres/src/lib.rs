@@ -53,7 +53,8 @@ pub use os::RunAs;
 pub use programs::Programs;
 pub use programs::selected::SelectedPrograms;
 pub use rebuild::{
-    CloneParams, InitdbOptions, InitialSql, PrimaryDialer, Rebuilder, Volumes, cutover, upgrade_check,
+    CloneParams, DivergedCommits, InitdbOptions, InitialSql, PrimaryDialer, Rebuilder, Volumes, cutover,
+    upgrade_check,
 };
 pub use replication::failover_slots::FailoverSlots;
 pub use replication::pacing::Pacer;

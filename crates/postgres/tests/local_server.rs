@@ -151,7 +151,7 @@ async fn promotion_discards_abandoned_timelines() {
         history::install(&pg_wal, Timeline(timeline), &grown, owner).unwrap();
     }
     wait_until("it to follow them", || server.log().contains("new target timeline is 3"));
-    let order = PromoteParams { timeline: Timeline(6), rule: SyncRule::leader_only() };
+    let order = PromoteParams { timeline: Timeline(6), rule: SyncRule::leader_only(), base: Lsn::ZERO };
     local.promoter.promote(order, |_| async { Ok(()) }).await.unwrap();
     let lineage = history::lineage(&pg_wal, Timeline(6)).unwrap();
     assert!(!lineage.contains(Timeline(2)) && !lineage.contains(Timeline(3)), "{lineage:?}");
@@ -177,7 +177,7 @@ async fn promotion_and_first_quorum_write_reuse_the_probe_connection() {
     let before = connections();
 
     let rule = SyncRule::leader_only();
-    let params = PromoteParams { timeline: Timeline(3), rule: rule.clone() };
+    let params = PromoteParams { timeline: Timeline(3), rule: rule.clone(), base: Lsn::ZERO };
     let validate = |next_xid: u64| async move {
         assert_ne!(next_xid, 0);
         Ok(())

@@ -369,7 +369,7 @@ async fn promotion_renames_spare_segments_for_the_new_timeline_and_stays_crash_s
     let (mut server, last) = stopped_with_spare_segments(dir.path());
     server.start_standby(None);
     let (local, pgdata) = (attach(dir.path(), &server).await, server.pgdata.clone());
-    let params = PromoteParams { timeline: Timeline(3), rule: SyncRule::leader_only() };
+    let params = PromoteParams { timeline: Timeline(3), rule: SyncRule::leader_only(), base: Lsn::ZERO };
     let before_promotion = |_| async move {
         assert_eq!(segments_of(&pgdata, 3), [last + 1, last + 2, last + 3, last + 4]);
         assert!(segments_of(&pgdata, 1).iter().all(|number| *number <= last));

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use cluster::election_state::RebuildMethod;
 use cluster::report::Progress;
-use cluster::{ElectionState, Term};
+use cluster::{ElectionState, Lineage, Term};
 use failover::ControllerEvent;
 use peers::Peers;
-use postgres::{Error, InitdbOptions, LocalServer, ReplicaMethods, Result};
+use postgres::{DivergedCommits, Error, InitdbOptions, LocalServer, ReplicaMethods, Result};
 use store::Store;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -103,6 +103,32 @@ impl ActionContext {
             Err(why) if harmless(&why) => self.persist(|v| v.rebuilding = before).and(Err(why)),
             Err(why) => Err(why),
         }
+    }
+
+    /// Saves the local WAL that a rebuild from a server with the history `source` discards.
+    pub(crate) async fn save_diverged_wal(&self, source: &Lineage) {
+        let (state, promises) = (self.view.state(), self.durable_state.current());
+        let server = self.local.prober.probe().await.server;
+        // A restore in place discards commits on request, and keeps the previous data directory.
+        if promises.rebuilding.is_some() || server.sysid != state.sysid || state.is_superseded(&server) {
+            return;
+        }
+        let Ok(own) = self.local.scanner.wal_end().await else { return };
+        let mut kept = source.clone();
+        if let Some(manual) = state.own_manual_promotion(&server, promises.attached)
+            && source.contains(own.lineage.timeline)
+        {
+            // Another member's manual promotion has produced the same timeline ID.
+            kept = manual.supervised;
+        }
+        let has_weak_commits =
+            self.shared.snapshot().reports.values().any(|(report, _)| report.has_weak_commits());
+        let commits = if has_weak_commits || failover::may_discard_acknowledged(&state, &own.lineage) {
+            DivergedCommits::MayBeAcknowledged
+        } else {
+            DivergedCommits::Unacknowledged
+        };
+        self.local.rebuilder.save_diverged_wal(own, &kept, commits).await;
     }
 
     /// Records durably that this member rejects terms before `term` and follows the primary of `term`. This

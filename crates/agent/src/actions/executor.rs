@@ -319,7 +319,8 @@ impl ActionContext {
             self.run_pre_promote_hook(term).await?;
         }
         let rule_seen = Some((term, *rule_number, rule.clone()));
-        let params = PromoteParams { timeline: *timeline, rule: rule.clone() };
+        let base = self.view.state().election().map_or(Lsn::ZERO, |election| election.base.lsn);
+        let params = PromoteParams { timeline: *timeline, rule: rule.clone(), base };
         let (durable_state, store, me) = (self.durable_state.clone(), self.store.clone(), self.view.me());
         let local = self.local.clone();
         let validate = move |next_xid: u64| async move {
@@ -437,6 +438,9 @@ impl ActionContext {
             kept?;
         }
         self.prepare_rebuild(leader, how).await?;
+        if let Ok(primary) = self.lineage_of(leader) {
+            self.save_diverged_wal(&primary).await;
+        }
         let precedes_restore = self.view.state().epoch().is_some_and(|epoch| {
             !epoch.plan.purpose.is_upgrade() && !self.local.pg.lineage().contains(epoch.base.lineage.timeline)
         });

@@ -28,8 +28,11 @@ impl ActionContext {
             }
             FollowAction::Rewind => self.rewind_to(&access, address).await,
             FollowAction::Clone => {
-                let source_params =
-                    self.source_params(address, self.observe_source(&access, address).await.ok());
+                let source = self.observe_source(&access, address).await.ok();
+                if let Some(source) = &source {
+                    self.save_diverged_wal(&source.lineage).await;
+                }
+                let source_params = self.source_params(address, source);
                 let copy = self.local.rebuilder.copy_from(source_params, |p| self.report_progress(p));
                 self.while_rebuilding(RebuildMethod::Clone, copy, precedes_replacement).await
             }
@@ -63,6 +66,7 @@ impl ActionContext {
         if !(before.primary && before.checkpointed && before.has_left(&own.lineage, own.end)) {
             return Err(Error::Canceled("the state of the source cluster has changed".into()));
         }
+        self.save_diverged_wal(&before.lineage).await;
         let rewind = async {
             let sysid = self
                 .local

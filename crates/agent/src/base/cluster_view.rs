@@ -3,7 +3,6 @@
 use std::sync::{Arc, PoisonError, RwLock};
 
 use cluster::command::Member;
-use cluster::lineage::term_of;
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Position, Term};
 use postgres::{Error as PostgresError, ProbeResult, SlotNeed, split_address};
 use wal::WalPosition;
@@ -46,10 +45,14 @@ impl ClusterView {
     pub fn position_of(&self, end: &WalPosition, sysid: Option<u64>) -> Option<Position> {
         let owner = end.lineage.owner_of(end.last_start);
         let state = self.state();
+        if sysid.is_some_and(|sysid| state.is_former_sysid(sysid)) {
+            return None;
+        }
         // A standby cluster's WAL comes from its source, so it belongs to no local term.
-        let term = state.standby().map(|_| Term(0)).or_else(|| term_of(owner, state.own_elections()));
-        term.filter(|_| !sysid.is_some_and(|sysid| state.is_former_sysid(sysid)))
-            .map(|term| Position::new(term, end.end))
+        if state.standby().is_some() {
+            return Some(Position::new(Term(0), end.end));
+        }
+        state.position_of(&end.lineage, owner, end.end)
     }
 
     /// The replication slots to keep for the other members, without positions to advance them to.

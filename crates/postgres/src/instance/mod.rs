@@ -36,6 +36,7 @@ use cluster::postgres_version::VersionFeatures;
 pub use failure::FailureTracker;
 pub use frozen::{Frozen, Retraction};
 pub use last_seen::LastSeen;
+pub(crate) use wal_scan::StoppedEnd;
 pub use wal_scan::WalScanner;
 
 /// The polling interval for short waits.

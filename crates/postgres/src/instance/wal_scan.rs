@@ -1,14 +1,18 @@
 //! Finds the end of the server's WAL, reading each byte once.
 //!
 //! A standby may hold gigabytes of unreplayed WAL, and a failover asks for its end many times. The WAL only
-//! grows until the directory is rewound or cloned, so each scan resumes where the last ended.
+//! grows until the directory is rewound or cloned, so each scan resumes where the last ended. WAL that ends before a
+//! position that it is known to have reached is damaged.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cluster::Lsn;
+use cluster::report::WalDamage;
+use cluster::{Lsn, Timeline};
 use os::sync::Mutex;
 use wal::control_file::{ControlFile, DbState};
+use wal::damage::{self, Search};
 use wal::{ScanStart, WalPosition};
 
 use crate::blocking::off_loop;
@@ -28,10 +32,25 @@ pub struct WalScanner {
     /// The primary's flush position at its last probe. After a crash, the WAL scan starts here instead of at
     /// the last checkpoint.
     flushed: Mutex<Option<Lsn>>,
+    /// The newest end of a record that the WAL is known to have had, and its timeline.
+    reached: Mutex<(Timeline, Lsn)>,
+    /// What the last scan could not read.
+    damage: Mutex<Option<WalDamage>>,
+    /// Counts the calls of `forget_scans`, which invalidate a scan that is under way.
+    generation: AtomicU64,
     /// Held during a scan, so that a second caller resumes from its result.
     turn: tokio::sync::Mutex<()>,
     /// The end of the WAL of a stopped server, which is read once.
-    stopped_end: Mutex<Option<WalPosition>>,
+    stopped_end: Mutex<Option<StoppedEnd>>,
+}
+
+/// The WAL of a stopped server.
+#[derive(Clone)]
+pub(crate) struct StoppedEnd {
+    pub(crate) position: WalPosition,
+    pub(crate) timeline_has_no_commits: bool,
+    /// It changes if somebody else starts the server.
+    pub(crate) control: Option<ControlFile>,
 }
 
 impl WalScanner {
@@ -41,6 +60,9 @@ impl WalScanner {
             last_seen,
             last: Mutex::default(),
             flushed: Mutex::default(),
+            reached: Mutex::new((Timeline(0), Lsn::ZERO)),
+            damage: Mutex::default(),
+            generation: AtomicU64::new(0),
             turn: tokio::sync::Mutex::default(),
             stopped_end: Mutex::default(),
         }
@@ -60,24 +82,81 @@ impl WalScanner {
     /// Like `wal_end`, with a known replay position.
     pub(crate) async fn wal_end_from(&self, replayed: Option<Lsn>) -> Result<WalPosition> {
         let _turn = self.turn.lock().await;
-        let (pgdata, from) = (self.pg.site.dir.pgdata(), self.scan_start(replayed));
-        // Skip the fsync if the WAL is unchanged, because a running standby without an upstream is scanned at
-        // every probe.
-        let synced = self.last_scan().filter(|_| replayed.is_some());
+        let (pgdata, mut from) = (self.pg.site.dir.pgdata(), self.scan_start(replayed));
+        let running = self.last_scan().zip(replayed);
+        let (before, generation) = (*self.reached.lock(), self.generation.load(Ordering::Relaxed));
+        let searched = self.damage().map_or(Lsn::ZERO, |damage| damage.reached);
         let found = off_loop(move || {
+            // Replay stops at damage in the part that earlier scans have passed.
+            if let Some((last, replayed)) = &running
+                && *replayed < last.end
+                && !damage::is_readable(&pgdata, &last.lineage, *replayed)?
+            {
+                from = ScanStart::Replayed(*replayed);
+            }
             let found = wal::scan_end(&pgdata, from).or_else(|_| wal::scan_end(&pgdata, ScanStart::Redo))?;
-            if synced.is_none_or(|last| last.end != found.end || last.lineage != found.lineage) {
+            // Skip the fsync if the WAL is unchanged, because a running standby without an upstream is scanned at
+            // every probe.
+            if running.is_none_or(|(last, _)| last.end != found.end || last.lineage != found.lineage) {
                 found.sync(&pgdata)?;
             }
+            let search = if from == ScanStart::Redo { Search::Far } else { Search::Near };
+            let beyond = damage::last_record(&pgdata, &found, searched, search)?;
             let control = ControlFile::read(&pgdata)?;
             let recovers_from = if control.state == DbState::ShutDown { found.end } else { control.redo };
             let replay = replayed.unwrap_or(recovers_from);
-            Ok(WalPosition { lineage: found.lineage, last_start: found.record.start, end: found.end, replay })
+            let last_start = found.record.start;
+            Ok((WalPosition { lineage: found.lineage, last_start, end: found.end, replay }, beyond))
         });
-        let found = found.await;
+        let found = found.await.map(|(position, beyond)| {
+            if self.generation.load(Ordering::Relaxed) == generation {
+                self.note_scan(&position, beyond, before);
+            }
+            position
+        });
         *self.last.lock() = found.as_ref().ok().cloned();
         *self.flushed.lock() = None;
         found
+    }
+
+    /// Compares a scan with the records `beyond` its end, and with the position that the WAL had `before` it.
+    fn note_scan(&self, scan: &WalPosition, beyond: Option<(Timeline, Lsn)>, before: (Timeline, Lsn)) {
+        let readable = (scan.lineage.timeline, scan.end);
+        let (timeline, reached) = before.max(beyond.unwrap_or(readable));
+        let is_short = timeline >= scan.lineage.timeline && reached > scan.end;
+        let damage = is_short.then_some(WalDamage { at: scan.end, reached, timeline });
+        if std::mem::replace(&mut *self.damage.lock(), damage).is_none() && damage.is_some() {
+            tracing::error!("TAN0659: the local WAL is unreadable between {} and {reached}", scan.end);
+        }
+        self.raise_reached(timeline, reached);
+        self.raise_reached(scan.lineage.timeline, scan.end);
+    }
+
+    fn raise_reached(&self, timeline: Timeline, lsn: Lsn) {
+        let mut reached = self.reached.lock();
+        *reached = (timeline, lsn).max(*reached);
+    }
+
+    /// Like `wal_end`, but reads all WAL that recovery reads.
+    pub(crate) async fn verified_wal_end(&self) -> Result<WalPosition> {
+        let turn = self.turn.lock().await;
+        *self.last.lock() = None;
+        *self.flushed.lock() = None;
+        drop(turn);
+        self.wal_end_from(None).await
+    }
+
+    /// The WAL that the last scan could not read.
+    pub(crate) fn damage(&self) -> Option<WalDamage> {
+        *self.damage.lock()
+    }
+
+    /// Records the flush position that the server reports, and the position up to which it has applied the WAL.
+    pub(crate) fn note_progress(&self, timeline: Timeline, flushed: Lsn, applied: Lsn) {
+        if flushed.is_record_end() {
+            self.raise_reached(timeline, flushed);
+        }
+        self.damage.lock().take_if(|damage| applied > damage.at);
     }
 
     /// The latest position up to which the WAL is known to be complete.
@@ -99,8 +178,11 @@ impl WalScanner {
 
     /// Clears the cached scan positions. Call this after the data directory is rewound or replaced.
     pub(crate) fn forget_scans(&self) {
+        self.generation.fetch_add(1, Ordering::Relaxed);
         *self.last.lock() = None;
         *self.flushed.lock() = None;
+        *self.reached.lock() = (Timeline(0), Lsn::ZERO);
+        *self.damage.lock() = None;
     }
 
     /// The current replay position, or that of the last probe if the server does not answer promptly.
@@ -115,12 +197,12 @@ impl WalScanner {
         *self.stopped_end.lock() = None;
     }
 
-    pub(crate) fn cached_stopped_end(&self) -> Option<WalPosition> {
+    pub(crate) fn cached_stopped_end(&self) -> Option<StoppedEnd> {
         self.stopped_end.lock().clone()
     }
 
     /// Caches a stopped server's end of WAL, which is valid until the server starts or its files change.
-    pub(crate) fn cache_stopped_end(&self, end: WalPosition) {
+    pub(crate) fn cache_stopped_end(&self, end: StoppedEnd) {
         *self.stopped_end.lock() = Some(end);
     }
 }

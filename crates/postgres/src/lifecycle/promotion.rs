@@ -21,6 +21,7 @@ use crate::error::{Error, Result};
 use crate::instance::{Instance, POLL, PROGRESS_EXPIRES};
 use crate::layout::TRIGGER_FILE;
 use crate::lifecycle::Lifecycle;
+use crate::lifecycle::start_stop::keep_only;
 use crate::programs::promotion::{PromotionMethod, offered, usual};
 use crate::sql::{SqlConnection, read, text};
 
@@ -35,6 +36,8 @@ pub struct PromoteParams {
     pub timeline: Timeline,
     /// The synchronous standbys that the first commits wait for.
     pub rule: SyncRule,
+    /// The position with which this member won the election.
+    pub base: Lsn,
 }
 
 pub struct Promoter {
@@ -55,8 +58,13 @@ impl Promoter {
         F: FnOnce(u64) -> W,
         W: Future<Output = Result<()>>,
     {
-        let log = self.wal_to_promote().await?;
+        let log = self.wal_to_promote(params.base).await?;
         let sql = self.replay_everything(log.end).await?;
+        if sql.is_none() {
+            // Nothing has shown that replay can reach the end, and a promotion would give up the rest.
+            self.lifecycle.scanner.verified_wal_end().await?;
+            self.check_damage(log.end)?;
+        }
         let method = self.promotion_method().await?;
         let pg_wal = self.pg.site.dir.pgdata().join("pg_wal");
         timelines::complete(&pg_wal, &log.lineage, params.timeline, self.pg.site.run_as)?;
@@ -79,6 +87,15 @@ impl Promoter {
             Err(_) => self.lifecycle.kill_tree().await?,
         }
         verified
+    }
+
+    fn check_damage(&self, needed: Lsn) -> Result<()> {
+        match self.lifecycle.scanner.damage() {
+            Some(damage) if damage.at < needed => {
+                Err(wal::WalError::EndsEarly { end: damage.at, known: needed }.into())
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Renames recycled WAL segments for the new timeline. The server cannot be restarted until this
@@ -114,13 +131,16 @@ impl Promoter {
 
     /// Returns the end of the WAL. First restarts a server that has the history file of a newer timeline but
     /// no WAL from it, because recovery may already target that timeline and would be promoted from there.
-    async fn wal_to_promote(&self) -> Result<WalPosition> {
+    async fn wal_to_promote(&self, base: Lsn) -> Result<WalPosition> {
         let log = self.lifecycle.scanner.wal_end().await?;
+        self.check_damage(base)?;
         if !timelines::has_strays(&self.pg.site.dir.pgdata().join("pg_wal"), log.lineage.timeline)? {
             return Ok(log);
         }
         tracing::warn!(timeline = %log.lineage.timeline, "restarting PostgreSQL to discard abandoned timelines");
         self.lifecycle.kill_tree().await?;
+        let (pgdata, owner) = (self.pg.site.dir.pgdata(), self.pg.site.run_as);
+        self.lifecycle.change_data_dir(move || keep_only(&pgdata, &log.lineage, owner)).await?;
         self.lifecycle.start_without_upstream().await?;
         self.lifecycle.scanner.wal_end().await
     }

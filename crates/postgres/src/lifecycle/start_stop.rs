@@ -355,7 +355,7 @@ impl Lifecycle {
     pub async fn stop_and_cut_off(&self) -> Result<()> {
         self.stop().await?;
         let pgdata = self.pg.site.dir.pgdata();
-        let keep = self.pg.site.dir.dir().join("lost").join("unfinished");
+        let keep = self.pg.site.dir.lost().join("unfinished");
         let cut = self.change_data_dir(move || {
             if tree::is_alive(&pgdata) {
                 return Err(Error::Orphans { count: tree::pids(&pgdata).len(), pgdata });
@@ -374,7 +374,14 @@ impl Lifecycle {
     /// Installs fetched WAL in `pg_wal`, up to the given LSN in the given timeline history. Even if the
     /// caller is canceled, nothing starts the server or replaces the directory until this finishes.
     pub async fn put_in_place(&self, staged: StagedWal, lineage: Lineage, to: Lsn) -> Result<()> {
-        let put = self.change_data_dir(move || Ok(staged.finish(&lineage, to)?)).await;
+        let is_damaged = self.scanner.damage().is_some();
+        let put = self.change_data_dir(move || {
+            if is_damaged {
+                staged.keep_local_tail(to)?;
+            }
+            Ok(staged.finish(&lineage, to)?)
+        });
+        let put = put.await;
         // Clear the cached end of WAL even after a failure, because some segments may have been installed.
         self.scanner.forget_stopped_end();
         put
@@ -385,9 +392,12 @@ impl Lifecycle {
     async fn settle_timelines(&self) -> Result<()> {
         let (pgdata, owner) = (self.pg.site.dir.pgdata(), self.pg.site.run_as);
         let scan = self.scanner.wal_end_from(None).await;
+        // A newer timeline may have records beyond the damage.
+        let is_damaged = self.scanner.damage().is_some();
         off_loop(move || {
             let pg_wal = pgdata.join("pg_wal");
-            let settled = scan.and_then(|scan| keep_only(&pgdata, &scan.lineage, owner));
+            let settled =
+                if is_damaged { Ok(()) } else { scan.and_then(|s| keep_only(&pgdata, &s.lineage, owner)) };
             timelines::remove_dangling(&pg_wal)?;
             settled
         })
@@ -429,7 +439,7 @@ fn has_stalled(watch: &mut ShutdownWatch, pgdata: &Path) -> bool {
 }
 
 /// Writes the missing timeline history files of `lineage`, and removes those of newer timelines.
-fn keep_only(pgdata: &Path, lineage: &Lineage, owner: RunAs) -> Result<()> {
+pub(super) fn keep_only(pgdata: &Path, lineage: &Lineage, owner: RunAs) -> Result<()> {
     let (control, pg_wal) = (ControlFile::read(pgdata)?, pgdata.join("pg_wal"));
     timelines::complete(&pg_wal, lineage, lineage.timeline, owner)?;
     if !timelines::has_strays(&pg_wal, lineage.timeline)? {

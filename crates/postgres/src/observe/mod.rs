@@ -1,6 +1,7 @@
 //! Reports on the server: the periodic probe, statistics and diagnostics.
 
 pub mod diagnostics;
+pub mod discarded;
 pub mod extensions;
 mod pause;
 pub mod probe;

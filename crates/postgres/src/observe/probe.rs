@@ -1,6 +1,7 @@
 //! Probes the current state of the local server.
 
 mod overload;
+mod stopped;
 mod without_sql;
 
 use std::sync::Arc;
@@ -15,15 +16,13 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use os::sync::Mutex;
 use tokio_postgres::SimpleQueryRow;
-use wal::WalPosition;
-use wal::control_file::ControlFile;
 
 use crate::archive::Archiver;
-use crate::blocking::off_loop;
 use crate::config::upstream;
 use crate::error::{Error, Result};
-use crate::instance::{FailureTracker, Frozen, Instance, LastSeen, WalScanner};
+use crate::instance::{FailureTracker, Instance, LastSeen, WalScanner};
 use crate::layout::term_of_passfile;
+use crate::observe::discarded;
 use crate::observe::recovery::RecoveryProgress;
 use crate::observe::reply_age::ReplyTracker;
 use crate::observe::write_check::{Observation, WriteCheck};
@@ -167,6 +166,8 @@ impl Prober {
         probe.hung |= self.write_check.lock().advance(&self.pg, &mut probe.server, &probe.observation);
         self.recovery.note_work(&mut probe.server);
         self.parts.failures.recall_failure(&mut probe.server);
+        probe.server.wal_damage = self.parts.scanner.damage();
+        probe.server.warnings.extend(discarded::notices(&self.pg.site.dir));
         self.parts.archiver.report_archiving(&mut probe.server, probe.leading.as_mut());
         probe.server.missing_extensions.clone_from(&self.missing_extensions.lock());
         let leftovers = self.leftovers.lock().clone();
@@ -322,12 +323,17 @@ impl Prober {
 
     async fn standby(&self, row: &SimpleQueryRow) -> Result<ProbeResult> {
         let replay: Lsn = read(row, "replayed").unwrap_or(Lsn::ZERO);
-        let streams = is_streaming(text(row, "status"), text(row, "waits"), text(row, "heard"));
+        let received: Lsn = read(row, "received").unwrap_or(Lsn::ZERO);
+        let received_on = read(row, "received_tli").map(Timeline);
+        let timeline = received_on.unwrap_or_else(|| self.parts.last_seen.report().lineage.timeline);
+        self.parts.scanner.note_progress(timeline, received, replay);
+        // A standby that receives the same damaged record again and again makes no progress.
+        let streams = is_streaming(text(row, "status"), text(row, "waits"), text(row, "heard"))
+            && self.parts.scanner.damage().is_none();
         // Without a stream, only a WAL scan gives the current timeline, because the control file lags behind
         // replay.
         let (lineage, end) = if streams {
-            let received = Timeline(read(row, "received_tli").unwrap_or(0));
-            (self.pg.newest_lineage(received)?, read(row, "received").unwrap_or(Lsn::ZERO).max(replay))
+            (self.pg.newest_lineage(received_on.unwrap_or(Timeline(0)))?, received.max(replay))
         } else {
             let scanned = self.parts.scanner.wal_end_from((replay > Lsn::ZERO).then_some(replay)).await?;
             (scanned.lineage, scanned.end)
@@ -357,6 +363,7 @@ impl Prober {
         let tli = file.and_then(|t| u32::from_str_radix(t, 16).ok()).map_or(Timeline(0), Timeline);
         let end = read(row, "flushed").unwrap_or(Lsn::ZERO);
         self.parts.scanner.note_flushed(end);
+        self.parts.scanner.note_progress(tli, end, end);
         let server = ServerReport {
             state: ServerState::Primary,
             sysid: system_identifier(row),
@@ -390,55 +397,6 @@ impl Prober {
             config_loaded: read(row, "config_loaded").unwrap_or_default(),
         };
         Ok(ProbeResult { server, leading: Some(leading), observation, ..ProbeResult::default() })
-    }
-
-    /// Reports on a stopped server from its files. The WAL is scanned only once until the next start.
-    async fn probe_stopped(&self) -> ProbeResult {
-        match Frozen::read(&self.pg.site.dir) {
-            Ok(None) => {}
-            Ok(Some(Frozen { id, at, retraction })) => {
-                let (id, at) =
-                    retraction.map_or((id, at), |retraction| (retraction.attempt, retraction.base));
-                let (state, sysid, lineage, end) = (ServerState::Down, at.sysid, at.lineage, at.end);
-                let server = ServerReport {
-                    state,
-                    sysid,
-                    lineage,
-                    end,
-                    replay: end,
-                    frozen: Some(id),
-                    ..ServerReport::default()
-                };
-                return ProbeResult { server, ..ProbeResult::default() };
-            }
-            Err(why) => return failed_probe(ServerState::Down, 0, why.to_string()),
-        }
-        if !self.pg.has_data() {
-            return failed_probe(ServerState::Empty, 0, String::new());
-        }
-        let pgdata = self.pg.site.dir.pgdata();
-        let control = off_loop(move || Ok(ControlFile::read(&pgdata).ok())).await.ok().flatten();
-        let end = self.stopped_end().await;
-        // A version mismatch needs an operator: the directory must be neither started nor re-cloned.
-        let unfit = self.pg.check_version().err().map(|e| e.to_string());
-        let mut probe = failed_probe(ServerState::Down, 0, unfit.clone().unwrap_or_default());
-        probe.server.unfit = unfit.is_some();
-        probe.server.sysid = control.map_or(0, |c| c.sysid);
-        if let Some(end) = end {
-            (probe.server.lineage, probe.server.end, probe.server.replay) = (end.lineage, end.end, end.end);
-        }
-        probe
-    }
-
-    async fn stopped_end(&self) -> Option<WalPosition> {
-        let known = self.parts.scanner.cached_stopped_end();
-        if known.is_some() {
-            return known;
-        }
-        self.parts.failures.look_for_panic().await;
-        let found = self.parts.scanner.wal_end().await.ok()?;
-        self.parts.scanner.cache_stopped_end(found.clone());
-        Some(found)
     }
 
     /// Terminates the sessions whose queries block replay, and returns their number. Uses the

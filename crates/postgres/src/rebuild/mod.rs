@@ -5,6 +5,7 @@ mod catch_up;
 mod clone;
 mod collected_wal;
 pub mod cutover;
+mod diverged_wal;
 mod held_wal;
 mod initdb;
 mod initial_sql;
@@ -25,7 +26,7 @@ use cluster::report::Progress;
 use cluster::{Lineage, Lsn};
 use os::durable;
 use wal::control_file::{ControlFile, DbState};
-use wal::{WalPosition, hint_bits, history, segment};
+use wal::{WalPosition, hint_bits, history};
 
 use crate::blocking::off_loop;
 use crate::command::watchdog::{STALL_LIMIT, Watchdog};
@@ -41,15 +42,12 @@ use held_wal::HeldWal;
 use rewind_relay::RewindRelay;
 
 pub use clone::CloneParams;
+pub use diverged_wal::DivergedCommits;
 pub use initdb::InitdbOptions;
 pub use initial_sql::InitialSql;
 pub use rewind_relay::PrimaryDialer;
 pub use volumes::Volumes;
 
-/// The limit on diverged WAL that a rewind saves for auditing.
-pub const KEPT_BYTES_MAX: u64 = 256 << 20;
-/// Diverged WAL is saved for this many timelines; the oldest is removed first.
-pub const KEPT_TIMELINES_MAX: usize = 4;
 /// Attempts at the clean shutdown that `pg_rewind` requires.
 const SHUTDOWNS_MAX: u32 = 3;
 
@@ -90,12 +88,11 @@ impl Rebuilder {
         report_progress(progress("rewind", None, "shutting down PostgreSQL cleanly"));
         let own = self.shut_down_cleanly().await?;
         let fork = divergence(&own, source)?;
-        if let Err(why) = self.save_diverged_wal(fork, own.end) {
-            // The copy is only for auditing, so a failure must not keep the member from rejoining.
-            tracing::warn!(%why, "could not save all diverged WAL");
-        }
         let program = self.pg.site.programs.rewind()?;
         self.check_hint_bits(own.clone(), source.clone(), fork).await?;
+        if self.truncate_if_unreplayed(&own, source, fork).await? {
+            return self.after_rebuild(&self.pg.site.dir.pgdata());
+        }
         let held = self.hold_wal(own, fork).await?;
         report_progress(progress("rewind", None, "running pg_rewind"));
         let pgdata = self.pg.site.dir.pgdata();
@@ -212,31 +209,6 @@ impl Rebuilder {
         Ok(ControlFile::read(pgdata)?.sysid)
     }
 
-    /// Saves the diverged WAL that the rewind discards, for auditing. Segments after `end` are only
-    /// preallocated.
-    fn save_diverged_wal(&self, from: Lsn, end: Lsn) -> Result<()> {
-        let pgdata = self.pg.site.dir.pgdata();
-        let control = ControlFile::read(&pgdata)?;
-        let pg_wal = pgdata.join("pg_wal");
-        let size = u64::from(control.segment_bytes);
-        let all = segment::list(&pg_wal, control.segment_bytes)?;
-        let lost = self.pg.site.dir.dir().join("lost").join(format!("timeline-{}", control.timeline));
-        let newest = all.iter().filter(|s| s.timeline == control.timeline && (s.number + 1) * size > from.0);
-        let mut room = KEPT_BYTES_MAX / size;
-        for s in newest.filter(|s| s.number * size <= end.0) {
-            if room == 0 {
-                tracing::warn!("diverged WAL exceeds the size limit and is saved only in part");
-                break;
-            }
-            room -= 1;
-            fs::create_dir_all(&lost).map_err(Error::file("create", &lost))?;
-            let name = s.file_name(control.segment_bytes);
-            fs::copy(pg_wal.join(&name), lost.join(&name))
-                .map_err(Error::file("copy", pg_wal.join(&name)))?;
-        }
-        forget_oldest(&self.pg.site.dir.dir().join("lost"))
-    }
-
     /// Builds the data directory of a new cluster and validates `config` against it, without installing it.
     pub async fn stage_initdb(&self, options: &InitdbOptions, config: &ServerConfig) -> Result<()> {
         self.is_staged.store(false, Ordering::Release);
@@ -276,15 +248,4 @@ fn divergence(own: &WalPosition, source: &Lineage) -> Result<Lsn> {
     };
     let own_end = own.lineage.end_of(common).unwrap_or(own.end);
     Ok(source.end_of(common).map_or(own_end, |end| end.min(own_end)))
-}
-
-/// Removes the saved WAL of all but the newest `KEPT_TIMELINES_MAX` timelines.
-fn forget_oldest(lost: &Path) -> Result<()> {
-    let Ok(entries) = fs::read_dir(lost) else { return Ok(()) };
-    let timeline = |p: &Path| p.file_name()?.to_str()?.strip_prefix("timeline-")?.parse::<u32>().ok();
-    let mut kept: Vec<(u32, std::path::PathBuf)> =
-        entries.flatten().filter_map(|e| Some((timeline(&e.path())?, e.path()))).collect();
-    kept.sort();
-    let surplus = kept.len().saturating_sub(KEPT_TIMELINES_MAX);
-    kept.iter().take(surplus).try_for_each(|(_, path)| remove_tree(path))
 }

@@ -1,41 +1,56 @@
-//! Lets a delayed standby follow a restore in place, by removing the abandoned WAL that it has not replayed.
+//! Removes diverged WAL that a standby has not replayed. Its data files then need no rewind.
 
-use std::path::Path;
-
-use cluster::Lineage;
-use os::durable;
+use cluster::{Lineage, Lsn};
+use wal::WalPosition;
 use wal::control_file::{ControlFile, DbState};
-use wal::page::WalFormat;
-use wal::segment;
 
 use crate::error::{Error, Result};
 use crate::rebuild::{Rebuilder, divergence};
 
 impl Rebuilder {
-    /// Removes the WAL that `source` lacks, and returns the system identifier. Fails if replay has reached the
-    /// segment in which the histories part.
+    /// Lets a delayed standby follow a restore in place, and returns the system identifier. Fails if replay has
+    /// reached the segment in which the histories part.
     pub async fn discard_unreplayed_wal(&self, source: &Lineage) -> Result<u64> {
         let own = self.shut_down_cleanly().await?;
         let pgdata = self.pg.site.dir.pgdata();
         let control = ControlFile::read(&pgdata)?;
         let form = control.form()?;
-        let first = form.segment_of(divergence(&own, source)?.0);
-        let replayed = form.segment_of(control.min_recovery.max(control.checkpoint).0);
-        if control.state != DbState::ShutDownInRecovery || replayed >= first {
+        let segment_start = Lsn(form.segment_start(form.segment_of(divergence(&own, source)?.0)));
+        if !is_replay_before(&control, segment_start) || control.min_recovery == segment_start {
             return Err(Error::UnsafeRewind("it may have replayed WAL that a restore in place discarded"));
         }
-        let pg_wal = pgdata.join("pg_wal");
-        self.lifecycle.change_data_dir(move || remove_from(&pg_wal, &form, first)).await?;
+        self.truncate_wal(segment_start).await?;
         self.after_rebuild(&pgdata)
+    }
+
+    /// Removes the WAL after `fork` if none of it has been replayed, and returns whether it did. `pg_rewind` would
+    /// report that no rewind is required, and the next start would replay that WAL.
+    pub(super) async fn truncate_if_unreplayed(
+        &self,
+        own: &WalPosition,
+        source: &Lineage,
+        fork: Lsn,
+    ) -> Result<bool> {
+        if own.end <= fork || !is_replay_before(&ControlFile::read(&self.pg.site.dir.pgdata())?, fork) {
+            return Ok(false);
+        }
+        if !source.contains(own.lineage.timeline) {
+            return Err(Error::UnsafeRewind("it has unreplayed WAL of an abandoned timeline"));
+        }
+        self.truncate_wal(fork).await?;
+        tracing::info!("removed the diverged WAL after {fork}, which had not been replayed");
+        Ok(true)
+    }
+
+    async fn truncate_wal(&self, end: Lsn) -> Result<()> {
+        let pgdata = self.pg.site.dir.pgdata();
+        self.lifecycle.change_data_dir(move || Ok(wal::unfinished::truncate(&pgdata, end)?)).await
     }
 }
 
-/// Removes the segments from number `first` on.
-fn remove_from(pg_wal: &Path, form: &WalFormat, first: u64) -> Result<()> {
-    for file in segment::list(pg_wal, form.segment_bytes)?.iter().rev().filter(|file| file.number >= first) {
-        let name = file.file_name(form.segment_bytes);
-        durable::remove(&pg_wal.join(&name))?;
-        durable::remove(&pg_wal.join(format!("archive_status/{name}.done")))?;
-    }
-    Ok(())
+/// Whether the data files hold no change from the WAL that begins at `position`.
+fn is_replay_before(control: &ControlFile, position: Lsn) -> bool {
+    control.state == DbState::ShutDownInRecovery
+        && control.checkpoint < position
+        && control.min_recovery <= position
 }
