@@ -23,7 +23,7 @@
 //! | `event_loop` | dispatches each event |
 //! | `fault` | one file for each kind of fault |
 //! | `actor` | the behavior of agents, guards, servers, the store, proxies and clients |
-//! | `invariant` | the checks I1 to I16 and F1 to F8 |
+//! | `invariant` | the checks I1 to I17 and F1 to F8 |
 //! | `world` | all state, and the event queue |
 //! | `state` | the data of each component, and the event types |
 //! | `base` | time, randomness, disk, network and WAL models, the scenario syntax |
@@ -45,6 +45,7 @@ mod state;
 mod world;
 
 pub use base::mutation;
+pub use generate::bad_member::with_bad_member;
 pub use generate::front::generate_with_proxies;
 pub use generate::{cutover, generate};
 pub use scenario::runner::{ScenarioFailure, check, run};

@@ -13,9 +13,10 @@ const USAGE: &str = concat!(
     "usage: sim --seeds A..B [--mutation NAME] [--stop-at-first] [--threads N] [--marks]\n",
     "           [--front]                        add proxies and applications\n",
     "           [--cutovers]                     add major upgrades and restores in place\n",
+    "           [--bad-member]                   add a member with damaged WAL, a defect or manual promotions\n",
     "           [--scenarios DIR]                also run the scenario files in DIR\n",
     "           [--reached FILE]                 fail unless every coverage mark in FILE is reached\n",
-    "       sim --replay SEED [--front] [--cutovers] [--mutation NAME]\n",
+    "       sim --replay SEED [--front] [--cutovers] [--bad-member] [--mutation NAME]\n",
     "                                            print the trace of one seed, and shrink it if it fails\n",
     "       sim --scenario FILE [--mutation NAME]   print the trace of one scenario file\n",
     "       sim --list-mutations",
@@ -33,11 +34,15 @@ struct Options {
     reached: Option<String>,
     front: bool,
     cutovers: bool,
+    bad_member: bool,
 }
 
 impl Options {
     fn random_scenario(&self, seed: u64) -> String {
-        let scenario = if self.front { generate_with_proxies(seed) } else { generate(seed) };
+        let mut scenario = if self.front { generate_with_proxies(seed) } else { generate(seed) };
+        if self.bad_member {
+            scenario = sim::with_bad_member(&scenario, seed);
+        }
         if self.cutovers { sim::cutover::with_cutovers(&scenario, seed) } else { scenario }
     }
 }
@@ -74,6 +79,7 @@ fn wanted(words: &[String]) -> Result<Options, String> {
         reached: None,
         front: false,
         cutovers: false,
+        bad_member: false,
     };
     let mut words = words.iter();
     while let Some(word) = words.next() {
@@ -96,6 +102,7 @@ fn wanted(words: &[String]) -> Result<Options, String> {
             "--marks" => w.marks = true,
             "--front" => w.front = true,
             "--cutovers" => w.cutovers = true,
+            "--bad-member" => w.bad_member = true,
             "--scenarios" => w.scenarios = Some(value()?.clone()),
             "--reached" => w.reached = Some(value()?.clone()),
             other => return Err(format!("'{other}' is not known")),
@@ -236,8 +243,9 @@ fn work(w: &Options, next: &AtomicU64, tally: &Mutex<RunSummary>) {
             let first = failure.text.lines().nth(1).unwrap_or("").trim();
             let front = if w.front { " --front" } else { "" };
             let cutovers = if w.cutovers { " --cutovers" } else { "" };
+            let bad_member = if w.bad_member { " --bad-member" } else { "" };
             println!(
-                "seed {seed}: {first}\n  cargo run --release -p sim -- --replay {seed}{front}{cutovers}{mutation}"
+                "seed {seed}: {first}\n  cargo run --release -p sim -- --replay {seed}{front}{cutovers}{bad_member}{mutation}"
             );
             if w.first {
                 next.store(w.seeds.end, Ordering::Relaxed);

@@ -17,7 +17,7 @@ use failover::suspicion::LATE_MAX;
 use crate::base::clock::{Micros, ms, us};
 use crate::base::mutation::Env;
 use crate::base::network::HostIndex;
-use crate::base::server::{Obstacle, Process};
+use crate::base::server::{Defect, Obstacle, Process};
 use crate::base::wal::Wal;
 use crate::state::event::SimEvent;
 use crate::state::history::ObservedEvent;
@@ -406,6 +406,10 @@ impl World {
             report.limits_too_low = s.has_any(&[Obstacle::Limits]);
             report.recovery_failed = s.recovery_failed;
         }
+        report.wal_damage = s.wal.found_damage();
+        report.timeline_has_no_commits = s.state == ServerState::Down && s.wal.timeline_has_no_commits();
+        report.cannot_serve = (s.defect == Some(Defect::Logins)).then(|| "it refuses logins".into());
+        report.sorts_differently = s.defect == Some(Defect::Collation);
         report.frozen = s.staging.frozen;
         if let Some(base) = s.staging.retracted() {
             (report.sysid, report.end) = (base.sysid, base.wal.end());

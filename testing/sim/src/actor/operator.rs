@@ -108,7 +108,7 @@ pub fn durability(word: &str) -> Result<Durability, String> {
     }
 }
 
-fn reports(world: &mut World, at: HostIndex) -> BTreeMap<NodeId, (Report, u64)> {
+pub(crate) fn reports(world: &mut World, at: HostIndex) -> BTreeMap<NodeId, (Report, u64)> {
     let host = &mut world.hosts[at];
     let now = host.clock.local(world.now);
     let own = host.agent.controller.next_report(now);

@@ -134,9 +134,21 @@ pub struct Server {
     pub obstacles: BTreeSet<Obstacle>,
     /// The extensions whose library is not installed.
     pub missing_extensions: Vec<String>,
+    pub defect: Option<Defect>,
     /// The server last exited because recovery failed.
     pub recovery_failed: bool,
     pub staging: Staging,
+}
+
+/// A property of the host that makes a working standby a poor primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Defect {
+    /// The server refuses logins, and so its promotion never completes.
+    Logins,
+    /// Its promotion fails for a reason that no probe shows.
+    Promotion,
+    /// The host's libraries sort text differently.
+    Collation,
 }
 
 /// A condition that prevents a server from working as a standby.
@@ -154,6 +166,8 @@ pub enum Obstacle {
     Gap,
     /// Replay is paused until the standby restarts with the primary's limits, such as `max_connections`.
     Limits,
+    /// A rewind succeeds, but changes nothing.
+    Rewind,
     /// The server does not start with an upgraded directory.
     Version,
 }

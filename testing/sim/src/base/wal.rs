@@ -4,6 +4,7 @@
 //! that streaming and rebuilding preserve this.
 
 use cluster::lineage::Branch;
+use cluster::report::WalDamage;
 use cluster::{Lineage, Lsn, Timeline};
 
 /// Bytes per model record.
@@ -61,6 +62,8 @@ pub struct Wal {
     /// The first record of a segment that is being streamed again after a timeline switch. After a crash, the
     /// incomplete file would hide the longer one of the old timeline.
     pub half_streamed: Option<usize>,
+    /// The record after `records` is damaged. This is the whole WAL as it was written.
+    pub written: Option<Box<Wal>>,
 }
 
 impl Wal {
@@ -116,6 +119,45 @@ impl Wal {
         self.lineage.timeline = next;
         self.torn = false;
         self.half_streamed = None;
+        self.written = None;
+    }
+
+    /// Makes the record at `index` and all later ones unreadable.
+    pub fn damage(&mut self, index: usize) {
+        self.sync();
+        (self.torn, self.half_streamed) = (false, None);
+        self.written = Some(Box::new(self.clone()));
+        self.truncate(index);
+        self.lineage = self.log_lineage();
+    }
+
+    /// What a search beyond the readable records finds.
+    #[must_use]
+    pub fn found_damage(&self) -> Option<WalDamage> {
+        let written = self.written.as_ref()?;
+        Some(WalDamage { at: self.end(), reached: written.end(), timeline: written.owner() })
+    }
+
+    /// Replaces the damaged record with the copy in `source`, if it has one. The later records become readable.
+    pub fn repair_from(&mut self, source: &Wal) {
+        let count = self.records.len();
+        if let Some(written) = self.written.take_if(|written| written.common(source) > count) {
+            *self = *written;
+        }
+    }
+
+    /// Whether the record at position `count` has this ID, even if it is unreadable.
+    #[must_use]
+    pub fn stores(&self, count: usize, id: u32) -> bool {
+        let records = &self.written.as_deref().unwrap_or(self).records;
+        records.get(count.wrapping_sub(1)).is_some_and(|record| record.id == id)
+    }
+
+    /// Whether the last timeline has no commit.
+    #[must_use]
+    pub fn timeline_has_no_commits(&self) -> bool {
+        let mut own = self.records.iter().rev().take_while(|record| record.timeline == self.owner());
+        self.written.is_none() && own.all(|record| record.commits().is_none())
     }
 
     pub fn sync(&mut self) {

@@ -27,7 +27,7 @@ fn calm(world: &mut World) {
     for at in 0..world.hosts.len() {
         world.hosts[at].disk.heal();
         // These obstacles remain, because the agent is expected to repair them.
-        let lasting = [Obstacle::Damage, Obstacle::Gap, Obstacle::Limits];
+        let lasting = [Obstacle::Damage, Obstacle::Gap, Obstacle::Limits, Obstacle::Rewind];
         world.hosts[at].server.obstacles.retain(|obstacle| lasting.contains(obstacle));
         pause_host::resume(world, at);
         guard::thaw(world, at);

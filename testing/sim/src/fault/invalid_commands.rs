@@ -147,7 +147,9 @@ fn triggers(s: &ClusterState, node: &NodeId, all: &mut Vec<Request>) {
         all.push((None, Change::BeginTerm { term, trigger: Trigger::Operator { to, accept_loss } }));
     };
     operator(Some(nobody()), BTreeSet::new());
-    operator(Some(node.clone()), BTreeSet::from([node.clone()]));
+    if s.level < cluster::state::SALVAGE_LEVEL {
+        operator(Some(node.clone()), BTreeSet::from([node.clone()]));
+    }
     operator(None, BTreeSet::from([nobody()]));
     let joined = s.members.iter().filter(|(_, m)| m.has_membership()).map(|(n, _)| n.clone()).collect();
     operator(None, joined);

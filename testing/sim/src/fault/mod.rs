@@ -7,6 +7,8 @@ mod agent;
 mod backend;
 mod clock;
 mod cut;
+mod damage;
+mod defect;
 mod disk;
 mod extension;
 mod flap;
@@ -125,7 +127,7 @@ pub fn act(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
     let verb = line.word(0);
     for fault in FAULTS
         .iter()
-        .chain([&slow::FAULT, &obstruct::FAULT, &extension::FAULT])
+        .chain([&slow::FAULT, &obstruct::FAULT, &extension::FAULT, &damage::FAULT, &defect::FAULT])
         .filter(|f| f.verbs.contains(&verb))
     {
         if let Some(done) = (fault.act)(world, line) {

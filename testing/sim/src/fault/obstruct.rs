@@ -1,6 +1,6 @@
 //! Keeps one standby or all of them from working: `obstruct n2 login`, `obstruct standbys directory`.
 //!
-//! `calm` ends `directory`, `login` and `copy`. The agents have to repair `damage`, `gap` and `limits`.
+//! `calm` ends `directory`, `login` and `copy`. The agents have to repair `damage`, `gap`, `limits` and `rewind`.
 
 use core::fmt::Write as _;
 
@@ -53,7 +53,7 @@ pub(crate) fn epilogue(text: &mut String, seed: u64, everybody: &str) {
 fn obstruct(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
     let (_, obstacle) = OBSTACLES
         .into_iter()
-        .chain([("version", Obstacle::Version)])
+        .chain([("version", Obstacle::Version), ("rewind", Obstacle::Rewind)])
         .find(|(name, _)| *name == line.word(2))
         .ok_or("unknown obstacle")?;
     let is_standby =
@@ -68,7 +68,7 @@ fn obstruct(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
             Obstacle::Login | Obstacle::Gap => world.end_receiver(at),
             Obstacle::Limits if world.hosts[at].server.state != ServerState::Standby => continue,
             Obstacle::Limits => world.hosts[at].server.replay_paused = true,
-            Obstacle::Copy | Obstacle::Version => {}
+            Obstacle::Copy | Obstacle::Rewind | Obstacle::Version => {}
         }
         world.hosts[at].server.obstacles.insert(obstacle);
     }

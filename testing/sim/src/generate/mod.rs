@@ -3,6 +3,7 @@
 //! Each seed omits some kinds of faults entirely (swarm testing, Groce and others 2012). After the faults
 //! end, the cluster must recover and accept writes.
 
+pub mod bad_member;
 pub mod cutover;
 pub mod front;
 
@@ -175,7 +176,7 @@ fn with_ending(mut text: String, seed: u64, rng: &mut Rng, topology: &Topology) 
     let everybody = if topology.asynchronous { "nobody" } else { "all" };
     let _ = write!(
         text,
-        "calm\nwait 2s\nmaybe resume\nmaybe cancel\n{back}expect serving within {SERVE_WITHIN}\nmaybe resume\n{back}\
+        "calm\nwait 2s\nmaybe resume\nmaybe cancel\n{back}obey\nexpect serving within {SERVE_WITHIN}\nmaybe resume\n{back}obey\n\
          expect rule {everybody} within {HEALTHY_WITHIN}\nexpect serving within {SERVE_WITHIN}\n"
     );
     outages(&mut text, rng, topology, everybody);

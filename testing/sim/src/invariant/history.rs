@@ -36,14 +36,35 @@ impl World {
                         self.observed.epoch_base = self.observed.earlier_epoch_base.take();
                     }
                 }
-                Change::Pause => self.observed.paused_at = Some(self.now),
-                Change::BeginTerm { term, trigger: Trigger::Operator { accept_loss, .. } } => {
-                    self.observed.dead.extend(accept_loss.iter().map(|n| (n.clone(), *term)));
-                    self.forget_unreachable(accept_loss.iter());
+                Change::Reinit { node } => self.give_up_manual_commit(node),
+                Change::BeginTerm { term, trigger: Trigger::Operator { to, accept_loss } } => {
+                    let dead = || accept_loss.iter().filter(|node| to.as_ref() != Some(node));
+                    self.observed.dead.extend(dead().map(|n| (n.clone(), *term)));
+                    dead().for_each(|node| self.give_up_manual_commit(node));
+                    self.forget_unreachable(dead());
+                    self.abandon_unreadable_if_accepted();
                 }
                 _ => {}
             },
             _ => {}
+        }
+    }
+
+    fn give_up_manual_commit(&mut self, node: &NodeId) {
+        if let Some(at) = self.host_indexes.get(node) {
+            self.hosts[*at].ghost.manual_commit = None;
+        }
+    }
+
+    /// Allows the loss of the unreadable WAL, if an operator has accepted a loss in the current election.
+    pub(crate) fn abandon_unreadable_if_accepted(&mut self) {
+        let leadership = &self.truth.leadership;
+        if leadership.written_off.is_empty() && !leadership.gives_up_damaged_wal {
+            return;
+        }
+        for wal in self.hosts.iter().map(|host| &host.server.wal) {
+            let unreadable = wal.written.iter().flat_map(|written| &written.records[wal.records.len()..]);
+            self.observed.abandoned.extend(unreadable.map(|record| record.id));
         }
     }
 
@@ -94,8 +115,7 @@ impl World {
             dead.filter_map(|n| self.host_indexes.get(n).copied()).chain(before).collect();
         for write in self.observed.acked.clone() {
             let (count, id) = self.writes[write as usize].place;
-            let has =
-                |at: HostIndex| self.hosts[at].server.wal.records.get(count - 1).is_some_and(|r| r.id == id);
+            let has = |at: HostIndex| self.hosts[at].server.wal.stores(count, id);
             let left = (0..self.hosts.len()).any(|at| !dead.contains(&at) && has(at));
             self.writes[write as usize].forfeited |= !left;
         }

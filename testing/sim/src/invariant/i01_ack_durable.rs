@@ -40,9 +40,9 @@ fn check_replicated_copies(world: &World, at: HostIndex, write: u32) -> Option<S
     let has = |m: &&MemberId| {
         let other = world.host_indexes.get(&m.node).map(|at| &world.hosts[*at]);
         let wal = other.filter(|h| h.promises.member.as_ref() == Some(*m)).map(|h| &h.server.wal);
-        let flushed = wal.filter(|w| w.flushed >= count).and_then(|w| w.records.get(count.wrapping_sub(1)));
+        let flushed = wal.filter(|w| w.flushed >= count || w.written.is_some());
         // A disk that has since been lost counts as having had the record.
-        flushed.is_some_and(|r| r.id == id) || world.observed.wiped.contains(*m)
+        flushed.is_some_and(|w| w.stores(count, id)) || world.observed.wiped.contains(*m)
     };
     let own = |r: &&ActiveRule| r.term == term && r.leader.node == host.name;
     let mut rules = world.truth.rules.iter().filter(own).peekable();
@@ -76,7 +76,7 @@ fn elected_behind(world: &World, old: &ClusterState, elected: &MemberId) -> Opti
     let wal = &world.hosts[*world.host_indexes.get(&elected.node)?].server.wal;
     let rules = old.rules.iter().filter(|r| !r.rule.is_leader_only());
     rules.filter_map(|r| Some((r, releasable(world, r)?))).find_map(|(r, (count, id))| {
-        let kept = wal.records.get(count - 1).is_some_and(|x| x.id == id);
+        let kept = wal.stores(count, id) || world.observed.abandoned.contains(&id);
         (!kept && !is_given_up(world, r, count, id)).then(|| {
             format!(
                 "{elected} is elected without record {count}, which {} of term {} may acknowledge as it has the replies",
@@ -93,7 +93,7 @@ fn is_given_up(world: &World, rule: &ActiveRule, count: usize, id: u32) -> bool 
     let dead = |m: &MemberId| world.observed.is_dead(&m.node, rule.term);
     let has = |m: &MemberId| {
         let host = world.host_indexes.get(&m.node).map(|at| &world.hosts[*at]);
-        host.is_some_and(|h| h.server.wal.records.get(count - 1).is_some_and(|r| r.id == id))
+        host.is_some_and(|h| h.server.wal.stores(count, id))
     };
     named.clone().any(dead) && !named.any(|m| !dead(m) && has(m))
 }
@@ -134,8 +134,9 @@ fn check_primary_has_acked_writes(world: &World, event: &ObservedEvent) -> Optio
 fn is_lost(world: &World, at: HostIndex, write: u32) -> bool {
     let w = &world.writes[write as usize];
     let (count, id) = w.place;
-    let kept = world.hosts[at].server.wal.records.get(count.wrapping_sub(1)).is_some_and(|r| r.id == id);
-    let given_up = w.forfeited || (w.leased && may_lose(world, w.term));
+    let kept = world.hosts[at].server.wal.stores(count, id);
+    let given_up =
+        w.forfeited || world.observed.abandoned.contains(&id) || (w.leased && may_lose(world, w.term));
     !kept && !given_up
 }
 

@@ -25,5 +25,5 @@ pub(super) fn check(world: &World, event: &ObservedEvent) -> Option<String> {
 fn is_kept(world: &World, write: u32) -> bool {
     let (count, id) = world.writes[write as usize].place;
     let newest = world.hosts.iter().find(|h| h.ghost.leads == world.observed.newest_acker);
-    newest.is_some_and(|h| h.server.wal.records.get(count.wrapping_sub(1)).is_some_and(|r| r.id == id))
+    newest.is_some_and(|h| h.server.wal.stores(count, id))
 }

@@ -11,7 +11,8 @@ pub(super) fn check(world: &World, event: &ObservedEvent) -> Option<String> {
         _ => return None,
     };
     let (up, down) = (&world.hosts[from], &world.hosts[to]);
-    let shares = down.server.wal.is_prefix_of(&up.server.wal) && down.server.sysid == up.server.sysid;
+    let written = down.server.wal.written.as_deref().unwrap_or(&down.server.wal);
+    let shares = written.is_prefix_of(&up.server.wal) && down.server.sysid == up.server.sysid;
     (!shares).then(|| {
         format!(
             "{} {how} {} and has another past from record {} on",

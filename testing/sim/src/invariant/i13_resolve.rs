@@ -38,9 +38,10 @@ pub(super) fn check(world: &World, event: &ObservedEvent) -> Option<String> {
 
 /// Whether the write would be resolved as committed, or `None` if the outcome is unknown (08007).
 fn verdict(world: &World, wal: &Wal, ran_in: cluster::Term, xid: u64, by_xid: &[bool]) -> Option<bool> {
-    if let Some(epoch) = world.truth.epoch().filter(|epoch| ran_in < epoch.term) {
-        // The timeline history does not reach across an epoch, so check the answer that a proxy would give.
-        let told = routes(&world.truth, &Default::default(), &epoch.plan.source.node, LocalStatus::default());
+    let is_before_adoption = world.truth.elections.iter().any(|e| e.adopts_parent && ran_in < e.term);
+    if is_before_adoption || world.truth.epoch().is_some_and(|epoch| ran_in < epoch.term) {
+        // The elections do not account for the history since, so check the answer that a proxy would give.
+        let told = routes(&world.truth, &Default::default(), &world.hosts[0].name, LocalStatus::default());
         return match commit_resolution(&told.openings, ran_in.0, xid) {
             CommitResolution::NotCommitted => Some(false),
             CommitResolution::AskXactStatus => wal.status(xid),

@@ -10,15 +10,11 @@ use std::collections::BTreeSet;
 use cluster::command::{Change, Member, Trigger};
 use cluster::{ClusterState, Command, Durability, MemberId, NodeId};
 
-use crate::base::clock::{Micros, ms};
 use crate::state::history::ObservedEvent;
 use crate::world::World;
 
 /// The most terms that may begin after all faults have ended.
 pub const TERMS_TO_HEAL_MAX: u64 = 8;
-
-/// A primary that can reach the store learns of a pause within this time.
-const PAUSE_KNOWN_AFTER: Micros = ms(5000);
 
 pub(super) fn check(world: &World, event: &ObservedEvent) -> Option<String> {
     match event {
@@ -60,12 +56,6 @@ fn check_unnecessary_change(world: &World, old: &ClusterState, command: &Command
             let another = agreed_by.iter().any(|n| *n != command.by);
             let quorum = old.settings.durability != Durability::Async;
             let first = dropped.next().filter(|_| quorum)?;
-            // The primary may not have learned of the pause yet.
-            let asked = world.host_indexes.get(&command.by).map_or(0, |at| world.hosts[*at].ghost.rule_asked);
-            let known = world.observed.paused_at.is_some_and(|at| asked > at + PAUSE_KNOWN_AFTER);
-            if old.leadership.paused && known {
-                return Some(format!("{first} is dropped in a paused cluster"));
-            }
             (!another).then(|| format!("{first} is dropped without a second member's agreement"))
         }
         _ => None,

@@ -20,6 +20,7 @@ mod i13_resolve;
 mod i14_progress;
 mod i15_slot_safe;
 mod i16_epoch;
+mod i17_manual_commits;
 mod lease;
 
 use crate::state::history::{ObservedEvent, Violation};
@@ -28,7 +29,7 @@ use crate::world::World;
 type InvariantCheck = fn(&World, &ObservedEvent) -> Option<String>;
 
 /// Every invariant, by the name that docs/internals/protocol.md gives it.
-const INVARIANTS: [(&str, InvariantCheck); 24] = [
+const INVARIANTS: [(&str, InvariantCheck); 25] = [
     ("I1 AckDurable", i01_ack_durable::check),
     ("I2 OneAcker", i02_one_acker::check),
     ("I3 TermLeader", i03_term_leader::check),
@@ -45,6 +46,7 @@ const INVARIANTS: [(&str, InvariantCheck); 24] = [
     ("I14 Progress", i14_progress::check),
     ("I15 SlotSafe", i15_slot_safe::check),
     ("I16 Epoch", i16_epoch::check),
+    ("I17 ManualKept", i17_manual_commits::check),
     ("F1 Done", front::done),
     ("F2 Refused", front::refused),
     ("F3 Unknown", front::unknown),

@@ -1,5 +1,6 @@
 //! Runs scenarios against a world, and shrinks those that fail.
 
+mod advice;
 mod late_state;
 pub mod outage;
 pub mod runner;

@@ -150,6 +150,10 @@ impl Interpreter {
             }
             "expect" => self.expect(line),
             "rehearse" => self.rehearse(line),
+            "obey" => {
+                super::advice::obey(&mut self.world);
+                Ok(())
+            }
             "crowd" => {
                 self.world.refused = operator::crowd(&mut self.world);
                 Ok(())

@@ -82,8 +82,10 @@ pub struct Observations {
     pub wiped: BTreeSet<MemberId>,
     /// The WAL that each member last acknowledged in each term, as the record count and the last record.
     pub replied: BTreeMap<(Term, MemberId), (usize, Record)>,
-    /// When automatic failover was last paused.
-    pub paused_at: Option<Micros>,
+    /// The IDs of the unreadable records whose loss an operator has accepted.
+    pub abandoned: BTreeSet<u32>,
+    /// A fault has occurred after which `tanist status` may ask for a decision.
+    pub may_need_operator: bool,
     /// When each term was opened.
     pub opened: Vec<(Term, Micros)>,
     /// When each host's guard was last unable to run.

@@ -97,8 +97,8 @@ pub struct GhostState {
     pub leads: Term,
     /// For each recent `BeginTerm`, the local times at which the suspicion began and the request was sent.
     pub asked: Vec<(Time, Time)>,
-    /// When the agent last submitted `RuleBegin`.
-    pub rule_asked: crate::base::clock::Micros,
+    /// The position and ID of a commit after a manual promotion, until an operator gives it up.
+    pub manual_commit: Option<(usize, u32)>,
     /// The agent must not suspect the primary before this time, because its own loop was delayed.
     pub late_until: Time,
 }
@@ -234,12 +234,11 @@ impl Host {
     #[must_use]
     pub fn position(&self, term: Term) -> RecruitReply {
         let wal = &self.server.wal;
-        let state = self.agent.controller.view(Time::default(), 0).state.own_elections();
-        let owner = crate::base::mutation::position_owner(wal);
-        let position =
-            cluster::lineage::term_of(owner, state).map(|term| cluster::Position::new(term, wal.end()));
+        let state = self.agent.controller.view(Time::default(), 0).state;
+        let lineage = crate::base::mutation::position_lineage(wal);
+        let position = state.position_of(&lineage, crate::base::mutation::position_owner(wal), wal.end());
         let replay = if self.server.backlog.redo > 0 { cluster::Lsn::ZERO } else { wal.end() };
-        RecruitReply { term, position, lineage: crate::base::mutation::position_lineage(wal), replay }
+        RecruitReply { term, position, lineage, replay }
     }
 
     /// The next transaction ID according to the replayed WAL.

@@ -2,13 +2,14 @@
 
 use cluster::election_state::RebuildMethod;
 use cluster::report::ServerState;
-use cluster::{MemberId, Term};
+use cluster::{Lsn, MemberId, Term};
 use failover::ActionOutcome;
 
 use super::{StepResult, done, failed};
 use crate::base::clock::ms;
 use crate::base::network::HostIndex;
 use crate::base::server::{Obstacle, Process, SyncStandbyNames};
+use crate::base::wal::Wal;
 use crate::state::history::ObservedEvent;
 use crate::world::World;
 
@@ -149,7 +150,9 @@ impl World {
         // `pg_rewind` reads the timeline from the source's control file. Until the first checkpoint after a
         // promotion, that is the old timeline, so it wrongly finds nothing to rewind.
         let blind = how == RebuildMethod::Rewind && checkpointed == s.wal.lineage.timeline;
-        if !blind {
+        let is_idle = how == RebuildMethod::Rewind && s.obstacles.contains(&Obstacle::Rewind);
+        if !blind && !is_idle {
+            s.wal.written = None;
             s.wal.records = wal.records;
             s.wal.records.truncate(wal.flushed);
             s.wal.lineage = wal.lineage;
@@ -167,7 +170,9 @@ impl World {
         (s.names, s.upstream, s.credential) = (SyncStandbyNames::Placeholder, None, None);
         s.signal_file = true;
         self.hosts[at].ghost.acked = None;
-        self.check_invariants(&ObservedEvent::Rebuilt { at, from: up });
+        if !is_idle {
+            self.check_invariants(&ObservedEvent::Rebuilt { at, from: up });
+        }
     }
 
     /// Copies the missing WAL from `holder`, if the local WAL is a prefix of it, and reports the new
@@ -178,6 +183,7 @@ impl World {
         step: u8,
         term: Term,
         holder: &MemberId,
+        to: Lsn,
     ) -> StepResult {
         let Some(from) = self.host_indexes.get(&holder.node).copied() else {
             return failed("the holder has no address", false);
@@ -188,14 +194,21 @@ impl World {
         if step == 0 {
             return StepResult::Step(self.random_duration(ms(20), ms(300)) + self.fsync(at));
         }
-        let theirs = self.hosts[from].server.wal.clone();
+        let mut theirs = self.hosts[from].server.wal.clone();
+        if theirs.end() < to {
+            return failed("the holder's log ends early", false);
+        }
+        theirs.truncate(Wal::count(to));
         let host = &mut self.hosts[at];
         if !host.server.wal.is_prefix_of(&theirs) {
             return failed("the holder's log does not go on where ours ends", false);
         }
         let wal = &mut host.server.wal;
-        wal.records.clone_from(&theirs.records);
-        wal.lineage = theirs.log_lineage();
+        wal.repair_from(&theirs);
+        if wal.common(&theirs) < theirs.records.len() {
+            wal.records.clone_from(&theirs.records);
+            (wal.lineage, wal.written) = (theirs.log_lineage(), None);
+        }
         (wal.torn, wal.half_streamed) = (false, None);
         wal.sync();
         self.replay(at);

@@ -158,7 +158,9 @@ impl World {
             Action::HandOver { term } => self.hand_over(at, running, term, waited),
             Action::Prepare { .. } => self.checkpoint_steps(at, running.step, 2),
             Action::Checkpoint { .. } => self.checkpoint_steps(at, running.step, 1),
-            Action::FastForward { term, holder, .. } => self.fast_forward(at, running.step, term, &holder),
+            Action::FastForward { term, holder, to, .. } => {
+                self.fast_forward(at, running.step, term, &holder, to)
+            }
             Action::Promote { term, timeline, rule, rule_number } => {
                 self.promote(at, running, waited, OpenOrder { term, timeline, rule_number }, &rule)
             }

@@ -14,7 +14,7 @@ use super::{
 use crate::base::clock::{Micros, ms};
 use crate::base::mutation::Env;
 use crate::base::network::HostIndex;
-use crate::base::server::{Process, SyncStandbyNames};
+use crate::base::server::{Defect, Process, SyncStandbyNames};
 use crate::base::wal::Wal;
 use crate::state::action::RunningAction;
 use crate::state::history::ObservedEvent;
@@ -54,6 +54,14 @@ impl World {
                 let again = self.hosts[at].promises.promoting.is_some_and(|p| p.term >= term);
                 if again {
                     return failed("it was asked to promote in this term before", false);
+                }
+                let server = &self.hosts[at].server;
+                let base = self.seen_by(at).election().map(|election| election.base.lsn);
+                if server.wal.found_damage().is_some_and(|damage| Some(damage.at) < base) {
+                    return failed("its WAL ends early", true);
+                }
+                if matches!(server.defect, Some(Defect::Logins | Defect::Promotion)) {
+                    return failed("it cannot serve", false);
                 }
                 StepResult::Step(self.fsync(at))
             }

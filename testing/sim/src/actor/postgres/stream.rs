@@ -70,9 +70,16 @@ impl World {
         if source.server.senders.contains_key(&member) {
             return false;
         }
+        if standby.server.wal.written.is_some() {
+            let theirs = source.server.wal.clone();
+            self.hosts[down].server.wal.repair_from(&theirs);
+        }
+        let (standby, source) = (&self.hosts[down], &self.hosts[up]);
         let (mine, theirs) = (&standby.server.wal, &source.server.wal);
         let fits = mine.lineage.can_follow(mine.end(), &theirs.lineage)
             && mine.records.len() <= theirs.records.len()
+            // Streaming makes no progress from a copy that is damaged in the same place.
+            && (mine.written.is_none() || mine.records.len() < theirs.records.len())
             && (!mine.torn || mine.lineage.timeline == theirs.lineage.timeline);
         if !fits || standby.server.sysid != source.server.sysid {
             return false;

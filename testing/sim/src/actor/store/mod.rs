@@ -68,9 +68,6 @@ impl World {
             let old = host.ghost.asked.len().saturating_sub(4);
             host.ghost.asked.drain(..old);
         }
-        if matches!(change, Change::RuleBegin { .. }) {
-            self.hosts[at].ghost.rule_asked = self.now;
-        }
         let generation = self.hosts[at].agent.generation;
         if self.store.group.is_some() {
             return self.after(0, SimEvent::RaftSubmit(at, generation, Box::new(change)));
