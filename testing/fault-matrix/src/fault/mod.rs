@@ -7,6 +7,7 @@ pub mod link;
 pub mod power;
 pub mod process;
 pub mod volume;
+pub mod wal;
 
 use nix::sys::signal::Signal;
 use playground::LocalCluster;
