@@ -36,9 +36,10 @@ impl MemoryLog {
         self.entries.extend_from_slice(entries);
     }
 
-    /// Adopts `snapshot` and drops the entries that it covers.
+    /// Replaces the whole log with `snapshot`. Raft installs only a snapshot that the log does not match, so
+    /// later entries come from a deposed leader.
     pub fn install(&mut self, snapshot: Snapshot) {
-        self.entries.retain(|e| e.index > snapshot.index);
+        self.entries.clear();
         self.voters = snapshot.voters.clone();
         self.hard.commit = self.hard.commit.max(snapshot.index);
         self.hard.term = self.hard.term.max(snapshot.term);
@@ -109,6 +110,14 @@ impl Storage for MemoryLog {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn installed_snapshot_discards_later_entries() {
+        let mut log = MemoryLog::default();
+        log.append(&[1, 2, 3].map(|index| Entry { term: 1, index, ..Entry::default() }));
+        log.install(Snapshot { index: 2, term: 2, ..Snapshot::default() });
+        assert_eq!((log.last(), log.term_at(2), log.term_at(3)), (2, Some(2), None));
+    }
 
     #[test]
     fn a_snapshot_ahead_of_the_stored_commit_index_counts_as_committed() {

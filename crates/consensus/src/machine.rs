@@ -272,6 +272,15 @@ impl RaftMachine {
         self.raw.propose(Vec::new(), data).map_err(dropped)
     }
 
+    /// Whether this member is the leader and has the command `data` in its log. The command then commits before
+    /// anything that this leader appends, so proposing it again could only apply it twice.
+    #[must_use]
+    pub fn leads_with(&self, data: &[u8]) -> bool {
+        let unstable = &self.raw.raft.raft_log.unstable;
+        let mut stable = self.raw.store().entries.iter().filter(|e| e.index < unstable.offset);
+        self.leads() && (stable.any(|e| e.data == data) || unstable.entries.iter().any(|e| *e.data == *data))
+    }
+
     /// Requests the index that must be applied before a linearizable read (Raft's ReadIndex). May be repeated
     /// for the same read; the response to any attempt is valid.
     ///

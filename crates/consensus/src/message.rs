@@ -82,6 +82,15 @@ impl Message {
     pub fn is_idle_answer(&self) -> bool {
         self.is_idle() && self.kind == eraftpb::MessageType::MsgHeartbeatResponse as i32
     }
+
+    /// The command, if this message forwards one to the Raft leader.
+    #[must_use]
+    pub fn proposal(&self) -> Option<&[u8]> {
+        match self.entries.as_slice() {
+            [entry] if self.kind == eraftpb::MessageType::MsgPropose as i32 => Some(&entry.data),
+            _ => None,
+        }
+    }
 }
 
 impl Entry {

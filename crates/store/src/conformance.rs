@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster::command::{Change, Registration};
 use cluster::{ClusterState, Command, CommandRefusal, NodeId};
@@ -33,13 +33,15 @@ pub fn by(node: &str, change: Change) -> Command {
     Command { at_ms: 0, by: NodeId::new(node).expect("tests use valid member names"), change }
 }
 
-/// Resubmits a command until it is accepted or refused.
+/// Submits a command and waits up to `TIMEOUT` for its result. Submitting it anew after a timeout would make a
+/// second command, which is refused if the first was applied.
 pub async fn settle(store: &Store, command: &Command) -> Result<Arc<ClusterState>, CommandRefusal> {
+    let until = Instant::now() + TIMEOUT;
     loop {
-        match store.submit(command.clone()).await {
+        match store.submit_within(command.clone(), TIMEOUT).await {
             Ok(state) => return Ok(state),
             Err(SubmitError::Refused(why)) => return Err(why),
-            Err(SubmitError::Unknown | SubmitError::Down | SubmitError::Distrusted(_)) => {}
+            Err(why) => assert!(why != SubmitError::Unknown && Instant::now() < until, "{why}"),
         }
     }
 }

@@ -161,7 +161,7 @@ impl RaftStorage {
             let mut log = write.open_table(LOG)?;
             if let Some(snapshot) = batch.snapshot {
                 meta.insert("snapshot", postcard::to_allocvec(snapshot)?.as_slice())?;
-                log.retain(|index, _| index > snapshot.index)?;
+                log.retain(|index, _| index > snapshot.index && !batch.discards_log)?;
             }
             if let Some(first) = batch.entries.first() {
                 log.retain_in(first.index.., |_, _| false)?;
@@ -197,6 +197,8 @@ impl RaftStorage {
 pub struct WriteBatch<'a> {
     /// A snapshot that replaces all log entries up to its index.
     pub snapshot: Option<&'a Snapshot>,
+    /// Whether `snapshot` also replaces the later entries, as one from the Raft leader does.
+    pub discards_log: bool,
     /// New Raft log entries. They replace all stored entries from the first one's index onward.
     pub entries: &'a [Entry],
     pub hard: Option<&'a HardState>,
@@ -261,6 +263,19 @@ mod tests {
             storage.write(&WriteBatch { entries: &entries, ..WriteBatch::default() }).unwrap();
         }
         assert_eq!(storage.load().unwrap().entries, [entry(1, 1), entry(2, 2)]);
+    }
+
+    #[test]
+    fn only_a_received_snapshot_discards_later_entries() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut storage = RaftStorage::open(dir.path()).unwrap();
+        let entries = [1, 2, 3, 4].map(|index| Entry { term: 1, index, ..Entry::default() });
+        storage.write(&WriteBatch { entries: &entries, ..WriteBatch::default() }).unwrap();
+        for (index, discards_log, left) in [(2, false, &entries[2..]), (3, true, &[][..])] {
+            let snapshot = Some(&Snapshot { index, ..Snapshot::default() });
+            storage.write(&WriteBatch { snapshot, discards_log, ..WriteBatch::default() }).unwrap();
+            assert_eq!(storage.load().unwrap().entries, left);
+        }
     }
 
     #[test]

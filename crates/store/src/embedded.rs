@@ -4,6 +4,7 @@
 //! depend on it. While the disk fails or is full, the member sends nothing.
 
 mod member;
+mod results;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,6 +19,8 @@ use crate::disk::{LogIdentity, RaftStorage};
 use crate::handle::{Store, StoreStatus};
 use crate::record::RecordCodec;
 
+use results::RecentResults;
+
 pub use crate::disk::DiskError;
 pub use member::RaftInbox;
 
@@ -29,6 +32,8 @@ pub const COMPACT_ENTRIES: usize = 1000;
 /// The log is also compacted at this size, because it is kept in memory, and each ballot contains the
 /// members' timeline histories.
 const COMPACT_BYTES: usize = 1 << 20;
+/// The index of a group's first snapshot, which stands for no command.
+const FIRST_INDEX: u64 = 1;
 
 /// How a member enters the Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,6 +107,7 @@ pub fn open(
     let log = disk.load()?;
     // Start from the snapshot. The entries after it are applied again.
     let state = Arc::new(codec.decode_snapshot(&log.snapshot.data)?);
+    let results = RecentResults::of_snapshot(&log.snapshot);
     let machine = RaftMachine::new(identity.raft_id, log, RaftTiming::default());
     let mut machine = machine.map_err(|e| DiskError::Unusable { path: dir.to_owned(), why: e.0 })?;
     if *start == RaftStartMode::Restored {
@@ -115,6 +121,7 @@ pub fn open(
         codec,
         machine,
         disk,
+        results,
         requests: requests_rx,
         state: state_tx,
         health: health_tx,
@@ -137,5 +144,10 @@ fn begin(
 /// A group starts with a snapshot that names its first voter, so that a joining member learns of that voter
 /// before it applies any membership change.
 fn first_snapshot(voter: u64, data: Vec<u8>) -> Snapshot {
-    Snapshot { data, index: 1, term: 1, voters: Voters { voters: vec![voter], learners: Vec::new() } }
+    Snapshot {
+        data,
+        index: FIRST_INDEX,
+        term: 1,
+        voters: Voters { voters: vec![voter], learners: Vec::new() },
+    }
 }

@@ -12,8 +12,8 @@ use crate::record::CompatibilityError;
 pub const SUBMIT_LIMIT: Duration = Duration::from_millis(1800);
 /// Timeout for a linearizable read.
 pub const READ_LIMIT: Duration = Duration::from_millis(1000);
-/// Interval at which an unanswered submission or read is retried. That is safe, because a duplicate command
-/// is refused.
+/// Interval at which an unanswered submission or read is retried. A repeated command gets the result of its
+/// first application.
 pub const REPEAT: Duration = Duration::from_millis(150);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -59,7 +59,7 @@ pub struct StoreStatus {
 }
 
 pub(crate) enum StoreRequest {
-    Submit(Box<Command>, oneshot::Sender<Result<Arc<ClusterState>, SubmitError>>),
+    Submit(Box<Command>, Duration, oneshot::Sender<Result<Arc<ClusterState>, SubmitError>>),
     Read(oneshot::Sender<Arc<ClusterState>>),
     /// Only the etcd backend handles this request and `NoteRevision`.
     ForceNewStore(Box<ClusterState>, oneshot::Sender<Result<(), String>>),
@@ -83,11 +83,21 @@ pub struct Store {
 }
 
 impl Store {
-    /// Submits a command, and returns the state after it was applied.
+    /// Submits a command, and returns a state that includes it. Later commands may be included too.
     pub async fn submit(&self, command: Command) -> Result<Arc<ClusterState>, SubmitError> {
+        self.submit_within(command, SUBMIT_LIMIT).await
+    }
+
+    pub(crate) async fn submit_within(
+        &self,
+        command: Command,
+        limit: Duration,
+    ) -> Result<Arc<ClusterState>, SubmitError> {
         let (tx, rx) = oneshot::channel();
-        self.requests.send(StoreRequest::Submit(Box::new(command), tx)).map_err(|_| SubmitError::Down)?;
-        match tokio::time::timeout(SUBMIT_LIMIT, rx).await {
+        self.requests
+            .send(StoreRequest::Submit(Box::new(command), limit, tx))
+            .map_err(|_| SubmitError::Down)?;
+        match tokio::time::timeout(limit, rx).await {
             Ok(Ok(answer)) => answer,
             // A dropped channel means that the backend timed out or stopped after it had received the
             // command.

@@ -18,7 +18,7 @@ pub fn open() -> Store {
         while let Some(request) = rx.recv().await {
             let now = state_tx.borrow().clone();
             match request {
-                StoreRequest::Submit(command, answer) => {
+                StoreRequest::Submit(command, _, answer) => {
                     let result = now.apply(&command).map(Arc::new).map_err(SubmitError::Refused);
                     if let Ok(next) = &result {
                         state_tx.send_replace(next.clone());

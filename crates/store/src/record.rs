@@ -80,7 +80,7 @@ impl RecordCodec {
 
     /// Serializes `value` as JSON. Tests set `level` above `LEVEL` to imitate a newer version, which adds an
     /// unknown field.
-    fn write(self, value: &impl Serialize) -> Vec<u8> {
+    pub(crate) fn write(self, value: &impl Serialize) -> Vec<u8> {
         let written = if self.level > LEVEL {
             let with_more = serde_json::to_value(value).map(|mut all| {
                 all["since_the_next_level"] = self.level.into();

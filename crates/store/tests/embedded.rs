@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use cluster::NodeId;
 use cluster::command::{Addresses, Change};
 use cluster::state::LEVEL;
+use cluster::{ClusterState, CommandRefusal, NodeId};
 use store::conformance::{agrees, by, claim, orders_concurrent_commands, settle, until};
 use store::embedded::{DiskError, OutgoingMessage, RaftInbox, RaftStartMode, open};
 use store::{Store, SubmitError};
@@ -18,6 +18,16 @@ use store::{Store, SubmitError};
 #[derive(Clone, Default)]
 struct TestNetwork {
     wires: Arc<Mutex<BTreeMap<NodeId, RaftInbox>>>,
+    /// Messages to this member are dropped if they contain a command of its own.
+    starved: Arc<Mutex<Option<NodeId>>>,
+    /// The sender and the message, for all that contain a command of n3.
+    with_command_of_n3: Arc<Mutex<Vec<(NodeId, OutgoingMessage)>>>,
+}
+
+/// Whether the message has a log entry with a command of `node`. Snapshots have none.
+fn has_command_of(message: &OutgoingMessage, node: &str) -> bool {
+    let text = format!(r#""by":"{node}","change":"#);
+    message.body.windows(text.len()).any(|bytes| bytes == text.as_bytes())
 }
 
 impl TestNetwork {
@@ -27,17 +37,26 @@ impl TestNetwork {
 
     fn try_plug(&self, name: &str, dir: &Path, start: &RaftStartMode) -> Result<Store, DiskError> {
         let me = NodeId::new(name).unwrap();
-        let (wires, from) = (self.wires.clone(), me.clone());
+        let (net, from) = (self.clone(), me.clone());
         let send_message = move |m: OutgoingMessage| {
-            let wires = wires.lock().unwrap();
-            let wire = wires.get(&m.to).filter(|_| wires.contains_key(&from));
-            if let Some(wire) = wire {
-                wire.deliver(from.clone(), m.body);
+            net.send(&from, &m);
+            if m.body.len() < 10_000 && has_command_of(&m, "n3") {
+                net.with_command_of_n3.lock().unwrap().push((from.clone(), m));
             }
         };
         let (store, wire) = open(dir, "conformance", start, send_message, LEVEL)?;
         self.wires.lock().unwrap().insert(me, wire);
         Ok(store)
+    }
+
+    fn send(&self, from: &NodeId, m: &OutgoingMessage) {
+        if self.starved.lock().unwrap().as_ref() == Some(&m.to) && has_command_of(m, m.to.as_str()) {
+            return;
+        }
+        let wires = self.wires.lock().unwrap();
+        if let Some(wire) = wires.get(&m.to).filter(|_| wires.contains_key(from)) {
+            wire.deliver(from.clone(), m.body.clone());
+        }
     }
 
     fn cut(&self, name: &str) {
@@ -84,6 +103,17 @@ async fn wait_until_voters(store: &Store, n: usize) {
     }
 }
 
+/// A read times out during a Raft election, which a busy machine can cause at any time.
+async fn wait_until_read(store: &Store) -> Arc<ClusterState> {
+    let began = Instant::now();
+    loop {
+        match store.read().await {
+            Ok(state) => return state,
+            Err(why) => assert!(began.elapsed() < store::conformance::TIMEOUT, "{why}"),
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn memory_store_passes_the_shared_agreement_and_ordering_checks() {
     let stores = [store::memory::open()];
@@ -103,13 +133,12 @@ async fn raft_group_grows_to_three_voters_that_converge_on_one_revision() {
         settle(&stores[2], &by("n3", Change::Resume)).await.unwrap();
     }
     println!("a submission took {} us", began.elapsed().as_micros() / 40);
-    let read = stores[2].read().await.unwrap();
+    let read = wait_until_read(&stores[2]).await;
     for store in &stores {
         until(store, "the same revision", |s| s.revision == read.revision).await;
     }
 }
 
-/// The status counts a member toward the tolerated failures a few commands after it has joined.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_that_join_together_vote_within_a_few_commands() {
     let root = tempfile::tempdir().unwrap();
@@ -118,10 +147,9 @@ async fn members_that_join_together_vote_within_a_few_commands() {
     for store in &stores {
         until(store, "the cluster state", |s| s.exists()).await;
     }
-    // A command that was sent twice is refused, but has passed through the log all the same.
     for _ in 0..5 {
-        let _ = settle(&stores[1], &by("n2", Change::Pause)).await;
-        let _ = settle(&stores[2], &by("n3", Change::Resume)).await;
+        settle(&stores[1], &by("n2", Change::Pause)).await.unwrap();
+        settle(&stores[2], &by("n3", Change::Resume)).await.unwrap();
     }
     assert_eq!(stores[0].health().voters.len(), 3, "{:?}", stores[0].health());
 }
@@ -162,6 +190,56 @@ async fn log_of_few_large_entries_is_compacted_and_an_absent_member_catches_up()
     until(&back, "the missed change", |s| s.leadership.paused).await;
 }
 
+/// Makes every member that receives these commands compact its log.
+async fn fill_log(store: &Store) {
+    let large = by("n1", Change::CancelSwitchover { why: "x".repeat(100_000) });
+    for _ in 0..11 {
+        settle(store, &large).await.unwrap_err();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_that_catches_up_by_snapshot_gets_the_first_results_of_its_commands() {
+    let root = tempfile::tempdir().unwrap();
+    let net = TestNetwork::default();
+    let stores = three(&net, root.path()).await;
+    // n3 keeps repeating its commands, because it never sees them in the log.
+    *net.starved.lock().unwrap() = NodeId::new("n3").ok();
+    let (cancel, pause) =
+        (by("n3", Change::CancelSwitchover { why: "none".into() }), by("n3", Change::Pause));
+    let others = async {
+        until(&stores[0], "the pause", |s| s.leadership.paused).await;
+        settle(&stores[0], &by("n1", Change::Resume)).await.unwrap();
+        fill_log(&stores[0]).await;
+        *net.starved.lock().unwrap() = None;
+    };
+    let (refused, accepted, ()) =
+        tokio::join!(settle(&stores[2], &cancel), settle(&stores[2], &pause), others);
+    assert_eq!(refused.unwrap_err(), CommandRefusal::NoSwitchover);
+    accepted.unwrap();
+    assert!(!wait_until_read(&stores[2]).await.leadership.paused, "the pause was applied again");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delayed_copy_of_an_accepted_or_refused_command_has_no_effect() {
+    let root = tempfile::tempdir().unwrap();
+    let net = TestNetwork::default();
+    let stores = three(&net, root.path()).await;
+    settle(&stores[2], &by("n3", Change::Pause)).await.unwrap();
+    settle(&stores[2], &by("n3", Change::Pause)).await.unwrap_err();
+    let revision = settle(&stores[0], &by("n1", Change::Resume)).await.unwrap().revision;
+    let delayed = std::mem::take(&mut *net.with_command_of_n3.lock().unwrap());
+    assert!(!delayed.is_empty());
+    // The commands are in the log the first time, and in the snapshot the second.
+    for _ in 0..2 {
+        for (from, message) in &delayed {
+            net.send(from, message);
+        }
+        fill_log(&stores[0]).await;
+        assert_eq!(stores[0].state().revision, revision);
+    }
+}
+
 /// Reopens a member's store, with retries: the previous thread holds the file until it notices that its
 /// handles are gone.
 async fn wait_until_reopened(net: &TestNetwork, name: &str, root: &Path) -> Store {
@@ -199,7 +277,7 @@ async fn member_with_a_wiped_disk_rejoins_as_a_new_voter() {
     let net = TestNetwork::default();
     let mut stores = three(&net, root.path()).await;
     let node = NodeId::new("n3").unwrap();
-    let old = stores[0].read().await.unwrap().members[&node].raft_id;
+    let old = stores[0].state().members[&node].raft_id;
     net.cut("n3");
     drop(stores.pop());
     let id = join(&stores[0], "n3", 8).await;

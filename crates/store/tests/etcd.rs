@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use cluster::command::{Addresses, Change};
 use cluster::state::LEVEL;
-use cluster::{ClusterState, Command, NodeId};
+use cluster::{ClusterState, Command, CommandRefusal, NodeId};
 use servers::{EtcdCluster, EtcdTlsFiles, ask, is_there, with_slow_logins};
 use store::conformance::{TIMEOUT, agrees, by, claim, orders_concurrent_commands, settle, until};
 use store::etcd::{EtcdOptions, EtcdStartMode, open};
@@ -54,19 +54,8 @@ impl EtcdStores {
     }
 }
 
-/// Commits a command and returns the resulting state. A refusal counts as success, because it means that an
-/// earlier attempt was applied but timed out.
 async fn commit(store: &Store, command: &Command) -> Arc<ClusterState> {
-    if let Ok(state) = settle(store, command).await {
-        return state;
-    }
-    let began = Instant::now();
-    loop {
-        match store.read().await {
-            Ok(state) => return state,
-            Err(why) => assert!(began.elapsed() < TIMEOUT, "{why}"),
-        }
-    }
+    settle(store, command).await.unwrap()
 }
 
 async fn wait_until_health(store: &Store, what: &str, holds: impl FnMut(&StoreStatus) -> bool) {
@@ -153,8 +142,10 @@ async fn store_fails_without_an_etcd_quorum_and_recovers() {
     stores.push(members.open("n3", &EtcdStartMode::Restart));
     assert_eq!(stores[2].state().revision, known.revision);
     (0..2).for_each(|i| etcd.run(i));
-    // The pause that timed out may have been applied, so undo it.
-    let _ = settle(&stores[0], &by("n1", Change::Resume)).await;
+    // The pause that timed out may still be applied. Either it or this one is.
+    let pause = settle(&stores[0], &by("n1", Change::Pause)).await;
+    assert!(matches!(pause, Ok(_) | Err(CommandRefusal::NothingToDo(_))), "{pause:?}");
+    commit(&stores[0], &by("n1", Change::Resume)).await;
     assert_all_commit(&stores).await;
     for store in &stores {
         wait_until_health(store, "the end of it", |h| h.leader == EXTERNAL_LEADER && h.trouble.is_none())

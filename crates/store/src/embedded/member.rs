@@ -10,14 +10,13 @@ use bytes::Bytes;
 use cluster::raft_voters::{VoterChange, next_change};
 use cluster::state::Phase;
 use cluster::{ClusterState, Command, NodeId};
-use consensus::{CommittedEntry, Message, RaftMachine, ReadId};
+use consensus::{CommittedEntry, Message, RaftMachine, ReadId, Snapshot};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::results::{RecentResults, WithResults};
 use super::{COMPACT_BYTES, COMPACT_ENTRIES, OutgoingMessage, TICK};
 use crate::disk::{LogIdentity, RaftStorage, WriteBatch};
-use crate::handle::{
-    READ_LIMIT, REPEAT, SUBMIT_LIMIT, StoreRequest, StoreStatus, SubmitError, process_number,
-};
+use crate::handle::{READ_LIMIT, REPEAT, StoreRequest, StoreStatus, SubmitError, process_number};
 use crate::record::{CompatibilityError, RecordCodec};
 
 const DISK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -77,6 +76,7 @@ pub(super) struct RaftNodeParts {
     pub codec: RecordCodec,
     pub machine: RaftMachine,
     pub disk: RaftStorage,
+    pub results: RecentResults,
     pub requests: mpsc::UnboundedReceiver<StoreRequest>,
     pub state: watch::Sender<Arc<ClusterState>>,
     pub health: watch::Sender<StoreStatus>,
@@ -106,6 +106,7 @@ struct RaftNode {
     codec: RecordCodec,
     machine: RaftMachine,
     disk: RaftStorage,
+    results: RecentResults,
     state: watch::Sender<Arc<ClusterState>>,
     health: watch::Sender<StoreStatus>,
     send_message: Box<dyn Fn(OutgoingMessage) + Send>,
@@ -130,7 +131,8 @@ struct RaftNode {
 pub(super) fn spawn(parts: RaftNodeParts) -> RaftInbox {
     let (tx, rx) = channel();
     let (idle, answers) = sync_channel(IDLE_MAX);
-    let RaftNodeParts { identity, codec, machine, disk, mut requests, state, health, send_message } = parts;
+    let RaftNodeParts { identity, codec, machine, disk, results, mut requests, state, health, send_message } =
+        parts;
     let forward = tx.clone();
     tokio::spawn(async move {
         while let Some(request) = requests.recv().await {
@@ -144,6 +146,7 @@ pub(super) fn spawn(parts: RaftNodeParts) -> RaftInbox {
         codec,
         machine,
         disk,
+        results,
         state,
         health,
         send_message,
@@ -259,10 +262,14 @@ impl RaftNode {
                     {
                         return Err(CompatibilityError::Restored);
                     }
-                    self.machine.step(&message);
+                    if !message.proposal().is_some_and(|entry| self.is_duplicate(entry)) {
+                        self.machine.step(&message);
+                    }
                 }
             }
-            RaftInput::StoreRequest(StoreRequest::Submit(command, answer)) => self.submit(*command, answer),
+            RaftInput::StoreRequest(StoreRequest::Submit(command, limit, answer)) => {
+                self.submit(*command, limit, answer)
+            }
             RaftInput::StoreRequest(StoreRequest::Read(answer)) => self.read(answer),
             // Only the etcd backend handles these requests. With the embedded store, `force_new_store` writes
             // files directly, and Raft delivers new revisions.
@@ -271,7 +278,12 @@ impl RaftNode {
         Ok(())
     }
 
-    fn submit(&mut self, command: Command, answer: SubmitReply) {
+    /// Whether a proposal must not enter the log, because it is there already or has been applied.
+    fn is_duplicate(&self, entry: &[u8]) -> bool {
+        self.machine.leads_with(entry) || self.results.contains(entry)
+    }
+
+    fn submit(&mut self, command: Command, limit: Duration, answer: SubmitReply) {
         self.number += 1;
         let (number, now) = (self.number, Instant::now());
         let bytes = self.codec.propose(self.boot, number, &command);
@@ -280,8 +292,7 @@ impl RaftNode {
         }
         // Without a leader the proposal is dropped, and retried later.
         let sent_in = propose(&mut self.machine, &bytes);
-        let proposal =
-            PendingProposal { bytes, answer, sent_in, until: now + SUBMIT_LIMIT, again: now + REPEAT };
+        let proposal = PendingProposal { bytes, answer, sent_in, until: now + limit, again: now + REPEAT };
         self.waiting.insert(number, proposal);
     }
 
@@ -329,8 +340,7 @@ impl RaftNode {
 
     /// On the Raft leader, makes the Raft membership follow the members in the cluster state.
     ///
-    /// Only removals and transfers wait for a timer. The status and the checks of operations count votes from
-    /// the cluster state, so Raft should follow it within a few round trips.
+    /// Only removals and transfers wait for a timer, so a new member has its vote within a few round trips.
     fn sync_voters(&mut self) -> Result<(), CompatibilityError> {
         if !self.machine.leads() {
             return Ok(());
@@ -375,14 +385,14 @@ impl RaftNode {
             let began = Instant::now();
             let batch = WriteBatch {
                 snapshot: work.snapshot.as_ref(),
+                discards_log: work.snapshot.is_some(),
                 entries: &work.entries,
                 hard: hard.as_ref(),
                 voters: work.snapshot.as_ref().map(|s| &s.voters),
             };
             self.write(&batch);
             if let Some(snapshot) = &work.snapshot {
-                self.applied = snapshot.index;
-                self.state.send_replace(Arc::new(self.codec.decode_snapshot(&snapshot.data)?));
+                self.install(snapshot)?;
             }
             self.apply(&work.committed)?;
             for (read, index) in work.reads {
@@ -398,6 +408,29 @@ impl RaftNode {
             self.publish_health(began.elapsed());
         }
         self.report_leader();
+        Ok(())
+    }
+
+    /// Adopts a snapshot from the Raft leader, and answers the pending proposals that it covers.
+    fn install(&mut self, snapshot: &Snapshot) -> Result<(), CompatibilityError> {
+        let state = Arc::new(self.codec.decode_snapshot(&snapshot.data)?);
+        self.state.send_replace(state.clone());
+        self.results = RecentResults::of_snapshot(snapshot);
+        let is_complete = self.results.is_complete_after(self.applied);
+        self.applied = snapshot.index;
+        for (number, proposal) in std::mem::take(&mut self.waiting) {
+            let result = match self.results.find(self.boot, number).map(|result| result.refusal.clone()) {
+                Some(None) => Ok(state.clone()),
+                Some(Some(why)) => Err(SubmitError::Refused(why)),
+                None if is_complete => {
+                    self.waiting.insert(number, proposal);
+                    continue;
+                }
+                // The command may have been applied, and sending it again could apply it twice.
+                None => Err(SubmitError::Unknown),
+            };
+            let _ = proposal.answer.send(result);
+        }
         Ok(())
     }
 
@@ -444,6 +477,7 @@ impl RaftNode {
                 self.depart_after = Instant::now() + DEPARTURE_INTERVAL;
             }
             let Some((header, result)) = self.codec.apply_entry(&state, &c.data)? else { continue };
+            self.results.record(c.index, header, result.as_ref().err().cloned());
             let result = result.map(Arc::new);
             if let Ok(next) = &result {
                 state = next.clone();
@@ -478,7 +512,8 @@ impl RaftNode {
         }
         self.applied_bytes = 0;
         self.snapshot_due = false;
-        let data = self.codec.encode_snapshot(&self.state.borrow());
+        let data =
+            self.codec.write(&WithResults { state: &self.state.borrow(), recent_results: &self.results });
         let snapshot = self.machine.compact(self.applied, data);
         self.write(&WriteBatch { snapshot: Some(&snapshot), ..WriteBatch::default() });
     }
@@ -506,6 +541,9 @@ impl RaftNode {
 
 /// Proposes `entry`. Returns the current Raft term, or `None` if the proposal was dropped locally.
 fn propose(machine: &mut RaftMachine, entry: &[u8]) -> Option<u64> {
+    if machine.leads_with(entry) {
+        return Some(machine.term());
+    }
     let allowed = !machine.awaits_operator() || RecordCodec::accepts_loss(entry);
     (allowed && machine.propose(entry.to_vec()).is_ok()).then(|| machine.term())
 }

@@ -224,9 +224,9 @@ impl EtcdSync {
         ProposalHeader { boot: self.boot, number, level: 0 }
     }
 
-    /// Retries a command until it is accepted or refused, or `SUBMIT_LIMIT` has passed.
-    async fn submit(&self, mut command: Command) -> Result<Arc<ClusterState>, SubmitError> {
-        let until = Instant::now() + SUBMIT_LIMIT;
+    /// Retries a command until it is accepted or refused, or `limit` has passed.
+    async fn submit(&self, mut command: Command, limit: Duration) -> Result<Arc<ClusterState>, SubmitError> {
+        let until = Instant::now() + limit;
         let Ok(_turn) = timeout_at(until, self.turn.lock()).await else { return Err(SubmitError::Unknown) };
         if let Some(store) = command.change.claimed_store() {
             *store = self.membership.borrow().claim;
@@ -479,7 +479,7 @@ pub(super) async fn run(
 /// Serves one request. Each kind has its own timeout.
 async fn answer(sync: Arc<EtcdSync>, request: StoreRequest) {
     match request {
-        StoreRequest::Submit(command, answer) => drop(answer.send(sync.submit(*command).await)),
+        StoreRequest::Submit(command, limit, answer) => drop(answer.send(sync.submit(*command, limit).await)),
         StoreRequest::Read(answer) => match sync.read(Instant::now() + READ_LIMIT).await {
             Ok(found) => drop(answer.send(Arc::new(found.state.clone()))),
             Err(why) => tracing::debug!(?why, "could not read the state store"),
