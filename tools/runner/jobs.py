@@ -96,6 +96,16 @@ class Running:
             output = self.output.read().decode(errors="replace")
         return Result(self.job, status == 0, output, seconds, cpu_seconds)
 
+    def progress(self) -> str:
+        """A line with the time so far, and the crate that Cargo began to compile last."""
+        # The job shares the file's offset, which pread leaves alone.
+        descriptor = self.output.fileno()
+        output = os.pread(descriptor, os.fstat(descriptor).st_size, 0).decode(errors="replace")
+        output = re.sub(r"\x1b\[[0-9;]*m", "", output)
+        crates = re.findall(r"^ *Compiling (\S+)", output, re.MULTILINE)
+        detail = f"compiling {crates[-1]} (crate {len(crates)})" if crates else "running"
+        return f"{'...':6} {time.monotonic() - self.began:6.1f} s {'':12}  {self.job.name}: {detail}"
+
     def stop(self) -> None:
         """Gives the command time to clean up, and then kills it."""
         if self.process.returncode is not None:

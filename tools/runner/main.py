@@ -20,6 +20,7 @@ GROUPS: dict[str, list[str]] = {
 
 def run(queue: Queue, steps: list[str]) -> None:
     pattern = os.environ.get("MATCH", "")
+    suite.with_aws = not steps or not set(steps) <= set(suite.CORE)
     if "lint" in steps and not pattern:
         queue.run(suite.style())
     if not steps or set(steps) - suite.WITHOUT_BUILD:

@@ -17,6 +17,8 @@ TESTS_MAX = 2 * CORES
 # The oldest agents get less processor time than current ones, and their guards kill them if they are a second late.
 # So no other test runs beside them. They start first, while idle jobs can still use the remaining time.
 EXCLUSIVE_STEP = "upgrade"
+# The interval between lines of progress while no job ends.
+PROGRESS_SECONDS = 20
 
 
 class Cost(NamedTuple):
@@ -51,6 +53,8 @@ class Queue:
         self.report = report
         self.keep_going = keep_going
         self.results: list[Result] = []
+        # The first line of progress is due after a second.
+        self.printed_at = time.monotonic() - PROGRESS_SECONDS + 1
 
     def cost(self, job: Job) -> Cost:
         return self.costs.get(job.name, UNKNOWN_COST)
@@ -76,9 +80,16 @@ class Queue:
                     running.append(Running(idle.pop(0)))
                 time.sleep(POLL_SECONDS)
                 self.collect(running)
+                # Results show the progress of tests. The build, and idle jobs that outlast the tests, have none.
+                if running and not any(one.job.is_test() for one in running) and self.is_quiet():
+                    print(running[0].progress(), flush=True)
+                    self.printed_at = time.monotonic()
         finally:
             for one in running:
                 one.stop()
+
+    def is_quiet(self) -> bool:
+        return time.monotonic() - self.printed_at >= PROGRESS_SECONDS
 
     def fits(self, job: Job, running: list[Job]) -> bool:
         if any(one.step == EXCLUSIVE_STEP for one in [job, *running]):
@@ -93,3 +104,4 @@ class Queue:
                 running.remove(one)
                 self.results.append(result)
                 self.report(result)
+                self.printed_at = time.monotonic()

@@ -14,12 +14,11 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR", "target"))
 WRAPPER = "tools/rustc-optimize" if os.environ.get("OPTIMIZE") == "1" else "tools/rustc-lint-aws"
 # One set of packages, so that every dependency is compiled once.
 PACKAGES = (
-    "--locked --workspace --exclude sim --exclude model --features tanist/aws --config .cargo/test-build.toml"
+    "--locked --workspace --exclude sim --exclude model{features} --config .cargo/test-build.toml"
     f""" --config 'build.rustc-workspace-wrapper="{WRAPPER}"'"""
     # The tests of `route` compute for minutes. Level 1 would reuse the unoptimized generic code of other crates.
     " --config profile.dev.package.route.opt-level=2 --config profile.dev.package.wire.opt-level=2"
 )
-BUILD = f"cargo build --all-targets {PACKAGES}"
 # Built separately: they need optimization, and turn on the deliberate faults of `cluster`.
 SIMULATOR_TESTS = "cargo test --locked --profile sim --package sim --package model --no-fail-fast" + "".join(
     # These are large, and a simulation spends little time in them.
@@ -32,6 +31,16 @@ NEWEST_TESTS = ["failover::", "discarded_commits::", "backups::", "pgbouncer", "
 EVERY_MAJOR_TESTS = ["majors::", "settings::", "metrics::metrics_follow"]
 # From 17, PostgreSQL synchronizes logical slots itself.
 TESTS_ON_17 = ["failover::", "secrets::", "slots::", "operations::", "worst::"]
+# Whether this run builds the AWS SDK. It is set once, before the build.
+with_aws = True
+
+
+def packages() -> str:
+    return PACKAGES.format(features=" --features tanist/aws" if with_aws else "")
+
+
+def build_command() -> str:
+    return f"cargo build --all-targets {packages()}"
 
 
 def shell(step: str, name: str, command: str, priority: Priority = Priority.NORMAL) -> Job:
@@ -49,7 +58,7 @@ def lines_of(command: list[str]) -> list[str]:
 def programs() -> dict[str, Job]:
     """The compiled test programs, with names such as `proxy/lib` and `proxy/differential`."""
     found = {}
-    for line in lines_of(shlex.split(f"{BUILD} --quiet --message-format=json")):
+    for line in lines_of(shlex.split(f"{build_command()} --quiet --message-format=json")):
         message = json.loads(line)
         if message.get("executable") and message["profile"]["test"]:
             directory = Path(message["manifest_path"]).parent
@@ -93,7 +102,7 @@ def style() -> list[Job]:
 
 
 def build() -> list[Job]:
-    return [shell("build", "build", BUILD)]
+    return [shell("build", "build", build_command())]
 
 
 def releases() -> list[Job]:
@@ -101,7 +110,7 @@ def releases() -> list[Job]:
 
 
 def crate_tests() -> list[Job]:
-    jobs = [shell("tests", "doctests", f"cargo test {PACKAGES} --doc --no-fail-fast", Priority.IDLE)]
+    jobs = [shell("tests", "doctests", f"cargo test {packages()} --doc --no-fail-fast", Priority.IDLE)]
     for name, program in programs().items():
         if name == "proxy/proxy":
             # Each test's proxy runs until its process ends, and a hundred of them starve the last tests.
@@ -219,5 +228,6 @@ STEPS: dict[str, Callable[[], list[Job]]] = {
     "soak-rds": lambda: listed_by("soak-rds", "rds", "--soak"),
 }
 SOAK = [step for step in STEPS if step.startswith("soak-")]
+# None of these uses the AWS SDK, so a run of only these steps does not build it.
 CORE = ["simulator", "tests", "failover"]
 WITHOUT_BUILD = {"lint", "simulator", "rustdoc", "simulations"}
