@@ -1,6 +1,7 @@
 //! Probes the current state of the local server.
 
 mod overload;
+mod replay_lag;
 mod without_sql;
 
 use std::sync::Arc;
@@ -65,10 +66,10 @@ const STATUS_QUERY: &str = "SELECT pg_is_in_recovery() AS standby, \
     CASE WHEN pg_is_in_recovery() THEN pg_last_wal_receive_lsn() END AS received, \
     CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() END AS replayed, \
     CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS paused, \
-    CASE WHEN pg_is_in_recovery() THEN (extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()) * 1000)::int8 END AS replay_age, \
+    CASE WHEN pg_is_in_recovery() THEN (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000)::int8 END AS committed_at, \
     txid_snapshot_xmax(txid_current_snapshot()) AS completed_xid, pg_conf_load_time() AS config_loaded, \
     s.waiters, s.waiting_xid, s.has_writers, s.has_lock_waiters, \
-    w.status, w.received_tli, w.conninfo, \
+    w.status, w.received_tli, w.conninfo, (extract(epoch FROM w.last_msg_send_time) * 1000)::int8 AS sent_at, \
     a.wait_event AS waits, \
     (w.last_msg_send_time <> w.last_msg_receipt_time OR w.last_msg_receipt_time > a.backend_start + interval '1 s') AS heard, \
     (extract(epoch FROM clock_timestamp() - w.last_msg_receipt_time) * 1000)::int8 AS silent \
@@ -88,7 +89,7 @@ const CONNECTING_WAIT_EVENTS: [&str; 3] =
 
 const STANDBYS: &str = "SELECT r.application_name, r.state, r.sent_lsn, r.write_lsn, r.flush_lsn, r.replay_lsn, s.slot_name, \
     r.pid, CASE WHEN r.sync_priority > 0 THEN r.usename END AS acknowledges_as, \
-    (extract(epoch FROM clock_timestamp() - {reply_time}) * 1000)::int8 AS reply_age, \
+    {reply_time} AS reply_time, \
     (extract(epoch FROM r.replay_lag) * 1000)::int8 AS replay_lag \
     FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid";
 
@@ -129,8 +130,8 @@ pub struct Prober {
     has_probed: AtomicBool,
     /// Pid of the postmaster that answered the last probe, or 0.
     answered: AtomicI32,
-    /// Estimates reply ages on versions without `reply_time`.
     replies: Mutex<ReplyTracker>,
+    upstream_clock: Mutex<replay_lag::UpstreamClock>,
     write_check: Mutex<WriteCheck>,
     missing_extensions: Mutex<Vec<String>>,
     leftovers: Mutex<Leftovers>,
@@ -149,6 +150,7 @@ impl Prober {
             has_probed: AtomicBool::new(false),
             answered: AtomicI32::new(0),
             replies: Mutex::default(),
+            upstream_clock: Mutex::default(),
             write_check: Mutex::default(),
             missing_extensions: Mutex::default(),
             leftovers: Mutex::default(),
@@ -334,7 +336,13 @@ impl Prober {
         };
         let term = text(row, "conninfo").and_then(term_of_conninfo);
         let upstream = text(row, "conninfo").filter(|_| streams).and_then(server_of_conninfo);
-        let caught_up = replay >= end;
+        // Before streaming begins, this value is only the walreceiver's age.
+        let wal_silent_ms = read(row, "silent").filter(|_| streams);
+        let (mut clock, now) = (self.upstream_clock.lock(), Instant::now());
+        if streams && let Some(sent_ms) = read(row, "sent_at") {
+            clock.note_message(sent_ms, wal_silent_ms.unwrap_or(0), now);
+        }
+        let committed_ms = read(row, "committed_at").filter(|_| replay < end);
         let server = ServerReport {
             state: ServerState::Standby,
             sysid: system_identifier(row),
@@ -343,12 +351,10 @@ impl Prober {
             end,
             replay,
             replay_paused: text(row, "paused") == Some("t"),
-            replay_lag_ms: if caught_up { 0 } else { read(row, "replay_age").unwrap_or(0) },
+            replay_lag_ms: committed_ms.map_or(0, |at_ms| clock.age_ms(at_ms, now)),
             streaming: term.filter(|_| streams),
             ..ServerReport::default()
         };
-        // Before streaming begins, this value is only the walreceiver's age.
-        let wal_silent_ms = read(row, "silent").filter(|_| streams);
         Ok(ProbeResult { server, wal_silent_ms, upstream, ..ProbeResult::default() })
     }
 
@@ -367,11 +373,9 @@ impl Prober {
             ..ServerReport::default()
         };
         let waiters = read(row, "waiters").unwrap_or(0);
-        let mut standbys: Vec<StandbyProgress> =
-            rows.iter().filter(|r| !is_impostor(r)).filter_map(progress).collect();
-        if !self.pg.differences().reply_time {
-            self.replies.lock().estimate(&mut standbys, Instant::now());
-        }
+        let replies = rows.iter().filter(|r| !is_impostor(r));
+        let replies = replies.filter_map(|r| Some((progress(r)?, text(r, "reply_time"))));
+        let standbys = self.replies.lock().with_ages(replies, Instant::now());
         // `archive_command` reads as "(disabled)" while `archive_mode` is off. The archiving report starts
         // empty, and `Archiver` fills it in later.
         let archives =
@@ -512,7 +516,7 @@ fn progress(row: &SimpleQueryRow) -> Option<StandbyProgress> {
         write: lsn("write_lsn"),
         flush: lsn("flush_lsn"),
         replay: lsn("replay_lsn"),
-        reply_age_ms: read(row, "reply_age").unwrap_or(0),
+        reply_age_ms: 0,
         replay_lag_ms: read(row, "replay_lag").unwrap_or(0),
         replay_rate: 0,
         member,
