@@ -1,9 +1,10 @@
-//! Shifts the wall clock of one member's agent and guard, using libfaketime.
+//! Shifts the wall clock of one member's guard, agent and PostgreSQL, using libfaketime.
 //!
 //! The member must be started with `Clock::environment`. Only CLOCK_REALTIME is shifted, because the
 //! monotonic clock never jumps on a real host either.
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use crate::error::{PlaygroundError, dir_error};
@@ -30,10 +31,15 @@ impl Clock {
 
     /// Sets the offset from the real time.
     pub fn set(&self, seconds: i64) -> Result<(), PlaygroundError> {
-        fs::write(&self.file, format!("{seconds:+}s\n")).map_err(dir_error(&self.file))
+        // Every reading of the clock opens the file, also as PostgreSQL's user, and must not find it empty.
+        let next = self.file.with_extension("next");
+        fs::write(&next, format!("{seconds:+}s\n")).map_err(dir_error(&next))?;
+        fs::set_permissions(&next, Permissions::from_mode(0o644)).map_err(dir_error(&next))?;
+        fs::rename(&next, &self.file).map_err(dir_error(&self.file))
     }
 
-    /// The environment variables that make a program use this clock; empty without libfaketime.
+    /// The environment variables that make a program use this clock; empty without libfaketime. The agent
+    /// passes exactly these on to PostgreSQL.
     #[must_use]
     pub fn environment(&self) -> Vec<(String, String)> {
         let Some(library) = library() else { return Vec::new() };

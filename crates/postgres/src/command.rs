@@ -30,9 +30,11 @@ const ENVIRONMENT: [(&str, &str); 4] = [("PATH", PATH), ("LC_ALL", "C"), ("LANG"
 static CONFIGURED: OnceLock<BTreeMap<String, String>> = OnceLock::new();
 
 /// Groups of environment variables that child processes inherit. None holds a secret.
-const INHERITED: [&[&str]; 3] = [
+const INHERITED: [&[&str]; 4] = [
     // `nss_wrapper` provides a user name for a user ID that has no passwd entry.
     &["LD_PRELOAD", "NSS_WRAPPER_PASSWD", "NSS_WRAPPER_GROUP"],
+    // A drill shifts a member's clock with libfaketime. PostgreSQL must see the same time, as on a real host.
+    &["LD_PRELOAD", "FAKETIME_TIMESTAMP_FILE", "FAKETIME_DONT_FAKE_MONOTONIC", "FAKETIME_NO_CACHE"],
     // These let pgBackRest access S3 with a Kubernetes pod's AWS identity, including from `archive_command`.
     &["AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE"],
     &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
@@ -184,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn child_processes_inherit_ld_preload_only_if_nss_wrapper_is_configured() {
+    fn child_processes_inherit_ld_preload_only_with_the_variables_of_a_known_library() {
         let preload = ("LD_PRELOAD".to_string(), String::new());
         assert!(environment_with(|_| Some(String::new())).contains(&preload));
         assert!(!environment_with(|name| (name == "LD_PRELOAD").then(String::new)).contains(&preload));

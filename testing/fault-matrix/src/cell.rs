@@ -57,7 +57,7 @@ pub enum Fault {
     DiskHungIsolated,
     /// A fault of the separate WAL or tablespace volume.
     Volume(Volume, VolumeFault),
-    /// Steps the wall clock by this many seconds, and back again.
+    /// Steps the host's wall clock by this many seconds, and back again. Meanwhile a standby leaves and rejoins.
     Clock(i64),
     /// Power is lost everywhere.
     Power,

@@ -162,7 +162,7 @@ impl Harness {
         self.wait_until("the cluster has not settled", |s| s.why_unsettled().is_none()).await
     }
 
-    async fn wait_until(
+    pub(crate) async fn wait_until(
         &self,
         or_else: &str,
         holds: impl Fn(&Status) -> bool,

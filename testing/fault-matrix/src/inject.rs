@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use api::Status;
 use cluster::Durability;
 use playground::PlaygroundError;
 use playground::clock;
@@ -89,6 +90,9 @@ pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(
         write_wal(harness, &victim.leader).await;
     }
     tokio::time::sleep(cell.fault.lasts().saturating_sub(began.elapsed())).await;
+    if let Some(clock) = &victim.clock {
+        rejoin_standby(harness, victim, clock).await.map_err(|e| format!("while the clocks differ: {e}"))?;
+    }
     block_in_place(|| drop(active));
     match cell.fault {
         Fault::CutOff => crate::fault::heal(&harness.stage, &victim.node).map_err(words)?,
@@ -118,6 +122,19 @@ pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(
         }
     }
     Ok((began, ended))
+}
+
+/// Restarts a standby whose clock differs from the primary's. It must become synchronous again.
+async fn rejoin_standby(harness: &Harness, victim: &Victim, clock: &Clock) -> Result<(), PlaygroundError> {
+    let (standby, environment) = match victim.others.first() {
+        Some(other) if victim.node.name == victim.leader.name => (other, Vec::new()),
+        Some(_) | None => (&victim.node, clock.environment()),
+    };
+    block_in_place(|| harness.stage.stop(standby));
+    let has_left = |status: &Status| !status.sync.names.iter().any(|name| name == standby.name.as_str());
+    harness.wait_until("the stopped standby stays synchronous", has_left).await?;
+    harness.stage.start_with(standby, &environment)?;
+    harness.wait_whole().await.map(drop)
 }
 
 fn begin(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<ActiveFault, String> {

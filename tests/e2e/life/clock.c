@@ -1,7 +1,5 @@
 /*
  * Shifts the date by the number of seconds in OFFSET_FILE, which may change at any time.
- *
- * libfaketime takes its offset from environment variables, which the agent does not pass on to PostgreSQL.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
