@@ -288,7 +288,8 @@ impl Agent {
         if now.since(self.published_at) >= SNAPSHOT_EVERY {
             self.published_at = now;
             let (state, etcd) = (self.context.view.state(), self.etcd());
-            self.context.shared.update(&self.controller, state, self.last_report.clone(), etcd);
+            let voters = self.context.store.health().voters;
+            self.context.shared.update(&self.controller, state, self.last_report.clone(), etcd, voters);
             self.context.routing.publish();
         }
     }

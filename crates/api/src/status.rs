@@ -181,6 +181,10 @@ pub struct MemberStatus {
     /// Remarks for display, such as maintenance, tags and settings pending a restart; may be empty.
     #[serde(default)]
     pub note: String,
+    /// Whether the member votes in the embedded state store; null with etcd. A new member votes once it has
+    /// received the cluster state.
+    #[serde(default)]
+    pub store_voter: Option<bool>,
 }
 
 impl Status {
@@ -221,10 +225,12 @@ impl MemberStatus {
         Some(format!("{} is {} ({})", self.name, self.state, self.standing))
     }
 
-    /// Whether the member counts toward the quorum: it has joined, and is not in a second site.
+    /// Whether the member counts toward the quorum. Without `store_voter`, it does if it has joined and is not in
+    /// a second site.
     #[must_use]
     pub fn votes(&self) -> bool {
-        self.standing != "registered" && !self.tags.contains_key("no_vote")
+        self.store_voter
+            .unwrap_or_else(|| self.standing != "registered" && !self.tags.contains_key("no_vote"))
     }
 
     /// Whether the member is a running primary for which its agent reports an error, such as a failed query.

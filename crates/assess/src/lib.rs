@@ -25,6 +25,7 @@ use api::routes::REPORT_AGE_MS_MAX;
 use api::status::{ANY_STANDBY, EtcdStatus, MemberStatus, Status, SyncStatus, minority};
 use cluster::command::{Kind, Member, MemberState, Trigger};
 use cluster::health::{Stalls, missing_wal};
+use cluster::raft_voters::voting_members;
 use cluster::rds::Observers;
 use cluster::rds::step::FleetChange;
 use cluster::report::{Report, ServerReport, ServerState};
@@ -55,10 +56,11 @@ pub fn status(
     waiting: Option<String>,
     etcd: Option<&EtcdStatus>,
 ) -> Status {
-    status_with(state, reports, waiting, etcd, (&Stalls::default(), &[]))
+    status_with(state, reports, waiting, etcd, (&Stalls::default(), &[]), &[])
 }
 
-/// Like [`status`], but also reports stalled WAL positions and failing proxies.
+/// Like [`status`], but also reports stalled WAL positions and failing proxies, and counts the votes of
+/// `raft_voters`, the IDs of Raft's voters.
 #[must_use]
 pub fn status_with(
     state: &ClusterState,
@@ -66,8 +68,9 @@ pub fn status_with(
     waiting: Option<String>,
     etcd: Option<&EtcdStatus>,
     (stalls, proxies): (&Stalls, &[ProxyStatus]),
+    raft_voters: &[u64],
 ) -> Status {
-    let mut status = of_members(state, reports, waiting, etcd, stalls);
+    let mut status = of_members(state, reports, waiting, etcd, stalls, raft_voters);
     if let Some(observers) = Observers::of(state, reports) {
         rds::complete(&mut status, &observers);
     }
@@ -85,6 +88,7 @@ fn of_members(
     waiting: Option<String>,
     etcd: Option<&EtcdStatus>,
     stalls: &Stalls,
+    raft_voters: &[u64],
 ) -> Status {
     let fresh = |n: &NodeId| reports.get(n).filter(|(_, age)| *age < REPORT_AGE_MS_MAX).map(|(r, _)| r);
     let leader = state.leadership.leader.as_ref().filter(|_| state.leadership.phase != Phase::Revoking);
@@ -99,10 +103,11 @@ fn of_members(
     let acks = rule.as_ref().map_or(0, cluster::SyncRule::acks);
     let present = state.members.iter().filter(|(_, m)| m.state != MemberState::Removed);
     let members: Vec<MemberStatus> =
-        present.map(|(n, m)| member(state, n, m, (fresh(n), primary), stalls)).collect();
+        present.map(|(n, m)| member(state, n, m, (fresh(n), primary), stalls, raft_voters)).collect();
     let (no_sync_standby, witness_only) = missing_copies(state, &members, rule.as_ref());
-    let agents = state.members.iter().filter(|(n, m)| m.votes() && fresh(n).is_some()).count();
-    let heard = reachable_voters(state, agents, etcd);
+    let voters = voting_members(state, raft_voters);
+    let agents = voters.iter().flatten().filter(|n| fresh(n).is_some()).count();
+    let votes = (reachable_voters(state, agents, etcd), voters.len());
     let of_each = of_each_member(state, &members, reports.keys().filter_map(fresh), open.then_some(stalls));
     let mut problems =
         problems(state, (open || stalled.is_some(), primary.is_some()), no_sync_standby, &members, of_each);
@@ -120,7 +125,7 @@ fn of_members(
     problems.extend(near.map(|(_, l)| one_zone(state, l)));
     let troubled = members.iter().any(|m| m.role == "leader" && m.trouble.is_some());
     let foresee =
-        |leads| if troubled { crate::readiness::unknown() } else { outlook(state, leads, heard, reports) };
+        |leads| if troubled { crate::readiness::unknown() } else { outlook(state, leads, votes, reports) };
     let status = Status {
         cluster: state.cluster.clone(),
         term: state.leadership.term.0,
@@ -296,6 +301,7 @@ fn member(
     m: &Member,
     (report, primary): (Option<&Report>, Option<&Report>),
     stalls: &Stalls,
+    raft_voters: &[u64],
 ) -> MemberStatus {
     let id = MemberId::new(node.clone(), m.incarnation);
     let leads = state.leadership.leader.as_ref() == Some(&id) && state.leadership.phase != Phase::Revoking;
@@ -342,6 +348,7 @@ fn member(
         tags,
         build: report.map(|r| r.build.clone()).unwrap_or_default(),
         maintenance: m.maintenance,
+        store_voter: (!raft_voters.is_empty()).then(|| raft_voters.contains(&m.raft_id)),
         note: notes::description(m, server, upstream),
     }
 }

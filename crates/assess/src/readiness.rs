@@ -54,13 +54,13 @@ impl FailureMargin {
     }
 }
 
-/// Estimates whether the cluster could fail over. `leads` is the writable primary's report, and `heard` is
-/// the number of reachable voters.
+/// Estimates whether the cluster could fail over. `leads` is the writable primary's report, and `heard` of the
+/// store's `voters` are reachable.
 #[must_use]
 pub fn outlook(
     state: &ClusterState,
     leads: &LeaderReport,
-    heard: usize,
+    (heard, voters): (usize, usize),
     reports: &BTreeMap<NodeId, (Report, u64)>,
 ) -> FailoverReadiness {
     let report = |m: &MemberId| reports.get(&m.node).map(|(report, _)| report);
@@ -97,7 +97,7 @@ pub fn outlook(
         acks: rule.acks() as usize,
         replying: rule.standbys().iter().filter(|m| replies(m)).count(),
         fit: if lonely { 0 } else { successors.len() },
-        voters: state.members.values().filter(|m| m.votes()).count(),
+        voters,
         heard,
         may_commit_alone: state.settings.durability != Durability::Quorum,
     };
@@ -184,7 +184,7 @@ mod tests {
             standbys: names[1..=replying].iter().map(row).collect(),
             ..LeaderReport::default()
         };
-        outlook(&state, &leads, replying + 1, &BTreeMap::new())
+        outlook(&state, &leads, (replying + 1, nodes), &BTreeMap::new())
     }
 
     #[test]

@@ -91,6 +91,26 @@ fn lost_quorum_is_reported_and_nonvoters_do_not_restore_it() {
 }
 
 #[test]
+fn only_voters_of_raft_count_toward_the_quorum() {
+    let (mut state, mut reports) = cluster_with_replies(&[("n2", 10), ("n3", 10)]);
+    for (raft_id, name) in (1..).zip(["n1", "n2", "n3"]) {
+        let member = Member { incarnation: 1, raft_id, state: MemberState::Voter, ..Member::default() };
+        state.members.insert(id(name).node, member);
+        reports.entry(id(name).node).or_insert((Report::first(id(name)), 0));
+    }
+    let with = |reports: &_, voters: &[u64]| {
+        status_with(&state, reports, None, None, (&Stalls::default(), &[]), voters)
+    };
+    assert_eq!(with(&reports, &[1, 2, 3]).outlook.may_fail, 1);
+    assert_eq!(with(&reports, &[1, 2]).outlook.may_fail, 0, "n3 is a learner");
+    assert_eq!(with(&reports, &[1, 2, 3, 9]).outlook.may_fail, 0, "a lost disk still has a vote");
+    let mut without_n2 = reports.clone();
+    without_n2.remove(&id("n2").node);
+    let lacks_quorum = |voters| with(&without_n2, voters).problems.iter().any(|p| p.code == "TAN0649");
+    assert!(lacks_quorum(&[1, 2][..]) && !lacks_quorum(&[1, 2, 3][..]));
+}
+
+#[test]
 fn status_uses_the_sync_rule_of_the_previous_term_during_an_election() {
     let rule = SyncRule::new(BTreeSet::from([id("n2"), id("n3")]), 1).unwrap();
     let mut state = ClusterState::default();

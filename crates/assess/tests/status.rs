@@ -179,7 +179,7 @@ impl HealthyCluster {
 
     fn at(&mut self, seconds: u64) -> Status {
         self.stalls.observe(&self.state, &self.reports, Time(Duration::from_secs(seconds)));
-        status_with(&self.state, &self.reports, None, None, (&self.stalls, &[]))
+        status_with(&self.state, &self.reports, None, None, (&self.stalls, &[]), &[])
     }
 }
 
@@ -280,7 +280,7 @@ fn a_proxy_whose_clients_are_not_served_is_a_problem() {
     let cluster = HealthyCluster::new();
     let said = |proxy: ProxyStatus| {
         let proxies = [ProxyStatus { name: "app".into(), ..proxy }];
-        problems(&status_with(&cluster.state, &cluster.reports, None, None, (&cluster.stalls, &proxies)))
+        problems(&status_with(&cluster.state, &cluster.reports, None, None, (&cluster.stalls, &proxies), &[]))
     };
     let well = ProxyStatus::default;
     assert_eq!(said(ProxyStatus { held: 3, wait_ms: 900, ..well() }), "");

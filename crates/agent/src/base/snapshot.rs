@@ -53,6 +53,8 @@ pub struct Snapshot {
     pub updated_ms: u64,
     /// `None` with the embedded store.
     pub etcd: Option<EtcdStatus>,
+    /// The IDs of Raft's voters; empty with etcd.
+    pub raft_voters: Vec<u64>,
     /// WAL positions that have stopped advancing.
     pub stalls: Stalls,
     /// Proxies that cannot serve their clients, as reported to any agent.
@@ -75,8 +77,14 @@ impl Snapshot {
     #[must_use]
     pub fn status(&self) -> Status {
         let over_time = (&self.stalls, self.troubled_proxies.as_slice());
-        let mut status =
-            status_with(&self.state, &self.reports, self.waiting.clone(), self.etcd.as_ref(), over_time);
+        let mut status = status_with(
+            &self.state,
+            &self.reports,
+            self.waiting.clone(),
+            self.etcd.as_ref(),
+            over_time,
+            &self.raft_voters,
+        );
         add_backups(&mut status, &self.state, &self.reports, clock::unix_ms());
         doctor::with_layout_problems(status)
     }
@@ -244,6 +252,7 @@ impl SharedSnapshot {
         state: Arc<ClusterState>,
         own: Option<Report>,
         etcd: Option<EtcdStatus>,
+        raft_voters: Vec<u64>,
     ) {
         let now = clock::now();
         let view = controller.view(now, 0);
@@ -269,6 +278,7 @@ impl SharedSnapshot {
                 state,
                 reports,
                 etcd,
+                raft_voters,
             };
         });
     }

@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use crate::NodeId;
 use crate::protocol::election::Phase;
 use crate::state::ClusterState;
 
@@ -16,6 +17,18 @@ pub enum VoterChange {
     /// Transfer Raft leadership. This must precede the leader's own removal, because the Raft library lets a
     /// removed leader keep its role while it refuses all proposals.
     HandOver(u64),
+}
+
+/// The members whose votes count. `raft_voters` has the IDs of Raft's voters: a learner is not among them, and
+/// the ID of a lost disk is, as `None`, until Raft has dropped it. With etcd it is empty, and the cluster state
+/// decides.
+#[must_use]
+pub fn voting_members<'a>(state: &'a ClusterState, raft_voters: &[u64]) -> Vec<Option<&'a NodeId>> {
+    if raft_voters.is_empty() {
+        return state.members.iter().filter(|(_, m)| m.votes()).map(|(node, _)| Some(node)).collect();
+    }
+    let member = |id: &u64| state.members.iter().find(|(_, m)| m.raft_id == *id).map(|(node, _)| node);
+    raft_voters.iter().map(member).collect()
 }
 
 /// The next membership change that brings the Raft group in line with `state`. Raft IDs of removed members

@@ -8,12 +8,14 @@ use cluster::CodedError;
 use cluster::NodeId;
 use cluster::command::{Addresses, Change, Kind};
 use cluster::goal::Goal;
+use cluster::raft_voters::voting_members;
 use failover::forecast;
 use host_config::check_address;
 use postgres::unlogged::UnloggedReport;
 use tokio::time::timeout;
 
 use crate::backups::backlog::has_kept_wal;
+use crate::base::snapshot::Snapshot;
 use crate::http::ApiState;
 use crate::http::idempotent::ensure;
 use crate::http::reply::{
@@ -22,6 +24,8 @@ use crate::http::reply::{
 };
 use crate::rpc::{PeerCall, StorageCall};
 
+/// How long a removal waits for Raft's voters to follow a change of members that has just been made.
+const VOTERS_LIMIT: Duration = Duration::from_secs(1);
 /// The timeout for asking a member about its storage. It is below the API client's timeout of 5 s.
 const CHECK_LIMIT: Duration = Duration::from_secs(3);
 
@@ -107,31 +111,55 @@ fn check_addresses(given: &Addresses) -> HttpResult<()> {
 
 /// Refuses to remove a vote if the remaining voters would lack a reachable majority. The store could then
 /// commit nothing, and an asynchronous cluster would lose its primary.
-pub(crate) fn require_remaining_quorum(api: &ApiState, node: &NodeId) -> HttpResult<()> {
+pub(crate) async fn require_remaining_quorum(api: &ApiState, node: &NodeId) -> HttpResult<()> {
     require_membership(api)?;
-    let snapshot = api.shared.aged();
-    let votes = snapshot.state.members.iter().filter(|(n, m)| *n != node && m.votes());
-    let (there, silent): (Vec<&NodeId>, Vec<&NodeId>) =
-        votes.map(|(n, _)| n).partition(|n| snapshot.forecast_input().alive(n).is_some());
-    if silent.is_empty() || there.len() > silent.len() {
+    let snapshot =
+        api.shared.wait_for(VOTERS_LIMIT, |now| RemainingVoters::of(now, node).have_quorum()).await;
+    let voters = RemainingVoters::of(&snapshot, node);
+    if voters.have_quorum() {
         return Ok(());
     }
-    let silent: Vec<&str> = silent.into_iter().map(NodeId::as_str).collect();
     let what = format!(
         "removing {node} would leave only {} of {} voters reachable, so the state store would lose \
          its quorum",
-        there.len(),
-        there.len() + silent.len()
+        voters.reachable, voters.all
     );
-    let advice =
-        format!("Restore {} first, or remove the members that are permanently lost", silent.join(", "));
+    let advice = if voters.silent.is_empty() {
+        "Try again when the state store has dropped the votes of former members".to_string()
+    } else {
+        format!("Restore {} first, or remove the members that are permanently lost", voters.silent.join(", "))
+    };
     Err(conflict("TAN0661", &what, &advice))
+}
+
+/// The store's voters without one member.
+struct RemainingVoters {
+    all: usize,
+    reachable: usize,
+    /// The unreachable members. The Raft ID of a lost disk has no name.
+    silent: Vec<String>,
+}
+
+impl RemainingVoters {
+    fn of(snapshot: &Snapshot, without: &NodeId) -> Self {
+        let mut voters = voting_members(&snapshot.state, &snapshot.raft_voters);
+        voters.retain(|voter| *voter != Some(without));
+        let (reachable, silent): (Vec<&NodeId>, Vec<&NodeId>) =
+            voters.iter().flatten().partition(|n| snapshot.forecast_input().alive(n).is_some());
+        let silent = silent.into_iter().map(ToString::to_string).collect();
+        Self { all: voters.len(), reachable: reachable.len(), silent }
+    }
+
+    /// Without any remaining voter, the command's own checks decide.
+    fn have_quorum(&self) -> bool {
+        self.all == 0 || self.reachable > self.all / 2
+    }
 }
 
 pub(crate) async fn remove_member(api: ApiState, node: String, request: Request) -> CommandResult {
     let node = parse_node(&node)?;
     let apply = async {
-        require_remaining_quorum(&api, &node)?;
+        require_remaining_quorum(&api, &node).await?;
         if api.shared.aged().forecast_input().alive(&node).is_some_and(has_kept_wal) {
             let what = format!("{node} has unarchived WAL that no other member has");
             return Err(conflict(
@@ -144,4 +172,31 @@ pub(crate) async fn remove_member(api: ApiState, node: String, request: Request)
         Ok(done(&state, format!("removing member {node}"), false))
     };
     ensure(&api, &request.head, Goal::Removed(&node), apply).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cluster::command::{Member, MemberState};
+    use cluster::report::Report;
+    use cluster::{ClusterState, MemberId};
+
+    #[test]
+    fn learner_does_not_count_toward_the_remaining_quorum() {
+        let node = |raft_id: u64| NodeId::new(&format!("n{raft_id}")).unwrap();
+        let (mut state, mut snapshot) = (ClusterState::default(), Snapshot::default());
+        for raft_id in 1..=4 {
+            let member = Member { incarnation: 1, raft_id, state: MemberState::Voter, ..Member::default() };
+            state.members.insert(node(raft_id), member);
+            snapshot.reports.insert(node(raft_id), (Report::first(MemberId::new(node(raft_id), 1)), 0));
+        }
+        snapshot.reports.remove(&node(2));
+        snapshot.state = state.into();
+        for (voters, may_remove) in
+            [(vec![1, 2, 3, 4], true), (vec![1, 2, 3], false), (vec![1, 2, 3, 4, 9], false), (vec![], true)]
+        {
+            snapshot.raft_voters.clone_from(&voters);
+            assert_eq!(RemainingVoters::of(&snapshot, &node(3)).have_quorum(), may_remove, "{voters:?}");
+        }
+    }
 }

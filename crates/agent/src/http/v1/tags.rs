@@ -15,7 +15,7 @@ pub(crate) async fn set_tags(api: ApiState, node: String, request: Request<TagsB
     let tags = asked.onto(&old).map_err(bad_name)?;
     let apply = async {
         if tags.no_vote && !old.no_vote {
-            require_remaining_quorum(&api, &node)?;
+            require_remaining_quorum(&api, &node).await?;
         }
         let state = submit(&api, Change::SetTags { node: node.clone(), tags: tags.clone() }).await?;
         Ok(done(&state, format!("tags of {node}: {tags}"), false))
