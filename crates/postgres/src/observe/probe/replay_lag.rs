@@ -51,7 +51,7 @@ mod tests {
         let began = Instant::now();
         let at = |ms| began + Duration::from_millis(ms);
         // The upstream's clock is decades behind the local one, or centuries ahead.
-        for committed_ms in [1_000, 9_000_000_000_000] {
+        for committed_ms in [10_000, 9_000_000_000_000] {
             let mut clock = UpstreamClock::default();
             clock.note_message(committed_ms + 40, 10, at(0));
             assert_eq!(clock.age_ms(committed_ms, at(0)), 50);
