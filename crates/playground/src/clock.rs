@@ -1,7 +1,8 @@
 //! Shifts the wall clock of one member's guard, agent and PostgreSQL, using libfaketime.
 //!
 //! The member must be started with `Clock::environment`. Only CLOCK_REALTIME is shifted, because the
-//! monotonic clock never jumps on a real host either.
+//! monotonic clock never jumps on a real host either. Before PostgreSQL 16, libfaketime misses the
+//! processes that the postmaster starts from a signal handler, such as the walreceiver.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

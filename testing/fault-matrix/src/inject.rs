@@ -6,11 +6,11 @@ use api::Status;
 use cluster::Durability;
 use playground::PlaygroundError;
 use playground::clock;
-use playground::clock::Clock;
 use playground::layout::PlannedNode;
 use tokio::task::block_in_place;
 
 use crate::cell::{Cell, Fault, ProcessFault, TargetRole};
+use crate::fault::clock::HostClock;
 use crate::fault::link::Direction;
 use crate::fault::process::{FreezeFault, ProcessTarget};
 use crate::fault::volume::{Volume, VolumeFault};
@@ -30,7 +30,7 @@ pub struct Victim {
     pub node: PlannedNode,
     others: Vec<PlannedNode>,
     leader: PlannedNode,
-    clock: Option<Clock>,
+    clock: Option<HostClock>,
 }
 
 /// Keeps a fault active until it is dropped.
@@ -52,7 +52,7 @@ pub async fn victim(harness: &Harness, cell: &Cell) -> Result<Victim, Playground
         let (_, standbys) = harness.roles().await?;
         let node = standbys.first().cloned().ok_or_else(|| PlaygroundError::NoNode("standby".into()))?;
         let file = harness.stage.plan.dir.join(format!("{}.clock", node.name));
-        let clock = Clock::new(&file)?;
+        let clock = HostClock::new(&file)?;
         block_in_place(|| harness.stage.stop(&node));
         harness.stage.start_with(&node, &clock.environment())?;
         if cell.role == TargetRole::Leader {
@@ -92,6 +92,7 @@ pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(
     tokio::time::sleep(cell.fault.lasts().saturating_sub(began.elapsed())).await;
     if let Some(clock) = &victim.clock {
         rejoin_standby(harness, victim, clock).await.map_err(|e| format!("while the clocks differ: {e}"))?;
+        check_clocks_differ(harness, victim).await?;
     }
     block_in_place(|| drop(active));
     match cell.fault {
@@ -125,7 +126,11 @@ pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(
 }
 
 /// Restarts a standby whose clock differs from the primary's. It must become synchronous again.
-async fn rejoin_standby(harness: &Harness, victim: &Victim, clock: &Clock) -> Result<(), PlaygroundError> {
+async fn rejoin_standby(
+    harness: &Harness,
+    victim: &Victim,
+    clock: &HostClock,
+) -> Result<(), PlaygroundError> {
     let (standby, environment) = match victim.others.first() {
         Some(other) if victim.node.name == victim.leader.name => (other, Vec::new()),
         Some(_) | None => (&victim.node, clock.environment()),
@@ -135,6 +140,16 @@ async fn rejoin_standby(harness: &Harness, victim: &Victim, clock: &Clock) -> Re
     harness.wait_until("the stopped standby stays synchronous", has_left).await?;
     harness.stage.start_with(standby, &environment)?;
     harness.wait_whole().await.map(drop)
+}
+
+/// Checks that the clock of the standby's walreceiver differs from the primary's, or the cell would test nothing.
+/// This needs PostgreSQL 12 or later.
+async fn check_clocks_differ(harness: &Harness, victim: &Victim) -> Result<(), String> {
+    const QUERY: &str = "SELECT FROM pg_stat_replication \
+        WHERE abs(extract(epoch FROM now() - reply_time)) > 60";
+    let client = reader(harness, &victim.leader).await.ok_or("could not connect to the primary")?;
+    let differing = client.query(QUERY, &[]).await.map_err(|e| e.to_string())?;
+    if differing.is_empty() { Err("the fake clock did not reach PostgreSQL".into()) } else { Ok(()) }
 }
 
 fn begin(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<ActiveFault, String> {

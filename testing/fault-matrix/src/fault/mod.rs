@@ -2,6 +2,7 @@
 //! returns a guard keeps its fault active until the guard is dropped. The end-to-end tests use these faults
 //! too.
 
+pub mod clock;
 pub mod disk;
 pub mod link;
 pub mod power;
