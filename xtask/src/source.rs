@@ -105,6 +105,12 @@ pub fn paths_at(code: &str) -> (Vec<Vec<&str>>, &str) {
     (tails.into_iter().map(|tail| [vec![name], tail].concat()).collect(), rest)
 }
 
+/// The byte ranges of the literals in `text`, including their quotes.
+pub fn literals(text: &str) -> impl Iterator<Item = (usize, usize)> {
+    let all = spans(text.as_bytes()).into_iter();
+    all.filter(|(kind, ..)| *kind == SpanKind::Literal).map(|(_, from, to)| (from, to))
+}
+
 /// The line, from 1, of the byte at `offset` of `text`.
 pub fn line_of(text: &str, offset: usize) -> usize {
     1 + text.as_bytes()[..offset].iter().filter(|&&b| b == b'\n').count()

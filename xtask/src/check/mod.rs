@@ -2,6 +2,7 @@
 
 mod blanks;
 mod codes;
+mod commands;
 mod crates;
 mod links;
 mod modules;
@@ -17,13 +18,14 @@ use crate::tree::Tree;
 
 /// Every finding of every check, by file and line.
 pub fn all(tree: &Tree) -> Vec<TidyFinding> {
-    let checks: [fn(&Tree) -> Vec<TidyFinding>; 8] = [
+    let checks: [fn(&Tree) -> Vec<TidyFinding>; 9] = [
         shape::check,
         crates::check,
         modules::check,
         purity::check,
         words::check,
         codes::check,
+        commands::check,
         links::check,
         blanks::check,
     ];
