@@ -19,7 +19,8 @@ use crate::backups::source::{
     wait_for_next_second, wait_until_continuous,
 };
 use crate::discarded_commits::{LongDeletion, assert_deletion_is_undone};
-use crate::harness::{FULL_COPY, REWIND, TestCluster, pg_bin, run_test, try_local_sql, wait_until};
+use crate::harness::{FULL_COPY, REWIND, TestCluster, pg_bin, run_test, tanist, try_local_sql, wait_until};
+use crate::settings::every_server_has;
 
 pub const ROWS: &str = "SELECT string_agg(id::text, ' ' ORDER BY id) FROM orders";
 
@@ -106,6 +107,22 @@ fn soak_absent_member_is_recloned_despite_removed_wal_and_rotated_passwords() {
         assert!(labels(&cluster).contains(&first));
         reclones_the_others(&cluster, restore(&cluster, &later)).await;
         wait_until_rows(&cluster, "1 2").await;
+    });
+}
+
+#[test]
+fn soak_standbys_do_not_keep_the_higher_limit_of_the_restored_backup() {
+    run_test(async {
+        let (cluster, repository) = quiet_cluster("in-place-limit").await;
+        back_up_orders(&cluster, &repository).await;
+        tanist(&cluster, &["settings", "set", "max_connections=70"]);
+        tanist(&cluster, &["restart"]);
+        let target = insert(&cluster, 1).await;
+        insert(&cluster, 2).await;
+        assert_eq!(json(restore(&cluster, &target))["state"], "restored");
+        wait_until_rows(&cluster, "1").await;
+        every_server_has(&cluster, "max_connections", "70").await;
+        cluster.wait_until("equal limits", |s| s.problems.iter().all(|p| p.code != "TAN0754")).await;
     });
 }
 

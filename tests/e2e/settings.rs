@@ -12,7 +12,7 @@ use crate::harness::{
 };
 use crate::operations::release;
 
-async fn every_server_has(cluster: &TestCluster, name: &str, value: &str) {
+pub async fn every_server_has(cluster: &TestCluster, name: &str, value: &str) {
     let says = |node: &PlannedNode| try_local_sql(cluster, node, &format!("SHOW {name}"));
     let all = || cluster.stage.plan.data_nodes().all(|n| says(n).as_deref() == Ok(value));
     wait_until(all, &format!("{name} = {value}")).await;
@@ -142,6 +142,36 @@ fn soak_repeated_switchovers_work_with_archiving_and_wal_summaries() {
             cluster.whole().await;
             cluster.hand_over().await;
         }
+        cluster.end().await;
+    });
+}
+
+#[test]
+fn standby_that_missed_the_restart_gets_the_lower_limit_by_itself() {
+    run_test(async {
+        let cluster = TestCluster::begin("settings-absent", 3).await;
+        let postmasters = || -> Vec<_> {
+            cluster.stage.plan.data_nodes().map(|n| cluster.stage.pids(n).postmaster).collect()
+        };
+        let before = postmasters();
+        tanist(&cluster, &["settings", "set", "max_connections=120"]);
+        let told = |s: &api::Status| s.members.iter().all(|m| m.note.contains("max_connections"));
+        cluster.wait_until("the pending restart", told).await;
+        cluster.writes_flow().await;
+        assert!(!tanist(&cluster, &["history"]).contains("restart of"), "nobody asked for a restart");
+        assert_eq!(postmasters(), before);
+
+        let absent = cluster.standby().await;
+        cluster.stage.stop(&absent);
+        let is_away =
+            |m: &api::status::MemberStatus| m.name == absent.name.as_str() && m.state == "unreachable";
+        cluster.wait_until("its absence", |s| s.members.iter().any(is_away)).await;
+        tanist(&cluster, &["restart", "--yes"]);
+        cluster.stage.start(&absent).unwrap();
+        every_server_has(&cluster, "max_connections", "120").await;
+        cluster.wait_until("no problem", |s| s.problems.is_empty()).await;
+        let history = tanist(&cluster, &["history", "--verbose"]);
+        assert_eq!(history.matches(&format!("restart of {} requested", absent.name)).count(), 1, "{history}");
         cluster.end().await;
     });
 }

@@ -194,7 +194,8 @@ pub enum Change {
         /// Restart a standby even if commits must wait until it is back.
         anyway: bool,
     },
-    /// Restart a standby that has lost its logical slots. This restart yields to any operation that conflicts with it.
+    /// Restart a standby that has lost its logical slots, or runs with a higher limit than the primary. This restart
+    /// yields to any operation that conflicts with it.
     RestartForSlots {
         node: NodeId,
         pid: u32,

@@ -296,6 +296,10 @@ pub struct ServerReport {
     /// copy one.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub restart_restores_slots: bool,
+    /// This standby runs with a higher limit than configured, such as `max_connections`. It has replayed the
+    /// primary's change to the lower value, so a restart would now apply that value.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub restart_lowers_limits: bool,
     /// The primary's logical slots (PostgreSQL 17 and newer) that a promotion of this server would lose.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsynced_slots: Vec<String>,

@@ -285,7 +285,7 @@ fn lead_open(view: &View<'_>) -> Decision {
             .or_else(|| cutover::overdue(view))
             .or_else(|| sync_standbys::finish_removal(view))
             .or_else(orderly)
-            .or_else(|| plans::restore_slots(view));
+            .or_else(|| plans::restart_standby(view));
     }
     // Run the checkpoint even between attempts to change the synchronous standbys. Clones wait for this
     // checkpoint, and the change of standbys might be waiting for those clones.

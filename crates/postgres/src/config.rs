@@ -293,6 +293,14 @@ impl ServerConfig {
         all.map(|(name, value)| (name.to_ascii_lowercase(), value)).collect()
     }
 
+    /// The effective values of the hot standby parameters, such as `max_connections`.
+    #[must_use]
+    pub fn limits(&self, dir: &NodeDir, features: &VersionFeatures) -> StandbyMinimums {
+        let all = self.in_force(dir, features);
+        // A value that is not a number lowers nothing; PostgreSQL validates it later.
+        StandbyMinimums::of(|name| all.get(name).and_then(|v| v.trim().parse().ok()).unwrap_or(u32::MAX))
+    }
+
     /// The texts of `pg_hba.conf` and `pg_ident.conf`.
     #[must_use]
     pub fn access(&self, features: &VersionFeatures, owner: RunAs) -> [(hba::AuthFileKind, String); 2] {

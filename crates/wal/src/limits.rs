@@ -27,10 +27,18 @@ impl StandbyMinimums {
     /// Whether any limit is lower than in `other`.
     #[must_use]
     pub fn is_below(&self, other: &Self) -> bool {
-        self.max_connections < other.max_connections
-            || self.max_worker_processes < other.max_worker_processes
-            || self.max_wal_senders < other.max_wal_senders
-            || self.max_prepared_transactions < other.max_prepared_transactions
-            || self.max_locks_per_transaction < other.max_locks_per_transaction
+        self.shortfalls(other).next().is_some()
+    }
+
+    /// The name of each limit that is lower than in `other`, with this value and the other.
+    pub fn shortfalls(&self, other: &Self) -> impl Iterator<Item = (&'static str, u32, u32)> {
+        let all = [
+            ("max_connections", self.max_connections, other.max_connections),
+            ("max_worker_processes", self.max_worker_processes, other.max_worker_processes),
+            ("max_wal_senders", self.max_wal_senders, other.max_wal_senders),
+            ("max_prepared_transactions", self.max_prepared_transactions, other.max_prepared_transactions),
+            ("max_locks_per_transaction", self.max_locks_per_transaction, other.max_locks_per_transaction),
+        ];
+        all.into_iter().filter(|(_, own, other)| own < other)
     }
 }

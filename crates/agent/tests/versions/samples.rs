@@ -443,6 +443,7 @@ fn report() -> Report {
         pending_restart: vec!["max_connections".into()],
         limit_falls: true,
         restart_restores_slots: true,
+        restart_lowers_limits: true,
         unsynced_slots: vec!["cdc".into()],
         missing_extensions: vec!["vector".into()],
         cannot_serve: Some("words".into()),

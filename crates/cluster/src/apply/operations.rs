@@ -164,7 +164,7 @@ pub(super) fn restart_for_slots(s: &mut ClusterState, c: &Command, node: &NodeId
     Ok(())
 }
 
-/// Cancels a restart that no operator requested. The standby requests another if it still lacks its slots.
+/// Cancels a restart that no operator requested. The primary requests another if the standby still needs it.
 pub(super) fn withdraw_restart_for_slots(s: &mut ClusterState) {
     if core::mem::take(&mut s.restart_yields) {
         s.members.values_mut().for_each(|member| member.restart = None);

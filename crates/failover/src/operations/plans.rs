@@ -7,7 +7,8 @@ use alloc::string::{String, ToString};
 use cluster::command::Change;
 use cluster::operation::SLOT_RESTART_LEVEL;
 use cluster::plan::{ScheduledTask, Task};
-use cluster::report::{Report, UNCOPIED_SLOT};
+use cluster::policy::LIMITS;
+use cluster::report::{Report, ServerReport, UNCOPIED_SLOT};
 use cluster::{CommandRefusal, NodeId};
 
 use crate::election::switchover;
@@ -24,10 +25,15 @@ pub fn due(view: &View<'_>) -> Option<Change> {
     view.state.plans.iter().filter(|p| p.at_ms <= view.wall_ms).find_map(|p| step(view, p))
 }
 
-/// Restarts a standby that has lost its logical slots in a rewind or a clone. Otherwise, a few failovers would lose
-/// them on all members. A restart that would also apply settings or binaries is left to the operator.
+/// Restarts a standby that needs it in order to match the primary:
+///
+/// - It has lost its logical slots in a rewind or a clone. A few failovers would otherwise lose them on all members.
+/// - It runs with a higher limit, such as `max_connections`, than the primary and the settings have. Its promotion
+///   would stop replay on the other standbys.
+///
+/// A restart that would also apply other settings or binaries is left to the operator.
 #[must_use]
-pub fn restore_slots(view: &View<'_>) -> Option<Change> {
+pub fn restart_standby(view: &View<'_>) -> Option<Change> {
     let state = view.state;
     let is_busy = state.next_restart().is_some()
         || state.cutover_operation().is_some()
@@ -35,24 +41,37 @@ pub fn restore_slots(view: &View<'_>) -> Option<Change> {
     if is_busy || state.leadership.paused || state.level < SLOT_RESTART_LEVEL {
         return None;
     }
-    // Tanist raises `max_replication_slots` when members are added, and members need not agree on it.
-    let is_harmless =
-        |reason: &String| reason.starts_with(UNCOPIED_SLOT) || reason == "max_replication_slots";
+    let primary = view.server()?;
     view.data_voters().find_map(|(id, member)| {
         let report = view.fresh(&id, view.timing().suspicion_ms)?;
         let server = report.server.as_ref()?;
-        if !server.restart_restores_slots || server.streaming != Some(view.term()) || !member.leads() {
+        let is_needed = (server.restart_restores_slots && member.leads())
+            || (server.restart_lowers_limits && !member.maintenance);
+        if !is_needed || server.streaming != Some(view.term()) {
             return None;
         }
-        let changes_more =
-            server.installed != server.version || !server.pending_restart.iter().all(is_harmless);
         let blocks_commits = missing(state, view.me.leading.as_ref(), view.timing().shrink_ms, &id).is_some();
-        if changes_more || blocks_commits || server.is_paused_by_operator() || report.lacks_preload_library()
+        if blocks_commits
+            || restart_changes_more(server, primary)
+            || server.is_paused_by_operator()
+            || report.lacks_preload_library()
         {
             return None;
         }
         Some(Change::RestartForSlots { node: id.node, pid: server.postmaster_pid })
     })
+}
+
+/// Whether a restart of `standby` would apply a change whose time the operator has yet to choose.
+fn restart_changes_more(standby: &ServerReport, primary: &ServerReport) -> bool {
+    let is_harmless = |reason: &String| {
+        if LIMITS.contains(&reason.as_str()) {
+            return standby.restart_lowers_limits && !primary.pending_restart.contains(reason);
+        }
+        // Tanist raises `max_replication_slots` when members are added, and members need not agree on it.
+        reason.starts_with(UNCOPIED_SLOT) || reason == "max_replication_slots"
+    };
+    standby.installed != standby.version || !standby.pending_restart.iter().all(is_harmless)
 }
 
 fn step(view: &View<'_>, plan: &ScheduledTask) -> Option<Change> {

@@ -82,7 +82,7 @@ fn rebuilt_standby_is_restarted_for_its_slots_only_if_that_changes_nothing_else(
         server(&mut fixture, "n2").restart_restores_slots = true;
         fixture.state.level = cluster::state::LEVEL;
         change(&mut fixture);
-        failover::plans::restore_slots(&fixture.view())
+        failover::plans::restart_standby(&fixture.view())
     };
     let restart = Some(Change::RestartForSlots { node: node("n2"), pid: OLD_PID });
     assert_eq!(decide(|_| ()), restart);
@@ -94,6 +94,38 @@ fn rebuilt_standby_is_restarted_for_its_slots_only_if_that_changes_nothing_else(
     assert_eq!(decide(|f| f.state.leadership.paused = true), None);
     // Commits would wait without n3.
     assert_eq!(decide(|f| f.me.leading.get_or_insert_default().standbys.truncate(1)), None);
+}
+
+#[test]
+fn standby_with_a_higher_limit_is_restarted_once_the_primary_has_the_configured_value() {
+    let decide = |change: fn(&mut Fixture)| {
+        let mut fixture = restart_fixture(&[]);
+        for name in ["n2", "n3"] {
+            server(&mut fixture, name).pending_restart = vec!["max_connections".into()];
+            server(&mut fixture, name).restart_lowers_limits = true;
+        }
+        fixture.state.level = cluster::state::LEVEL;
+        change(&mut fixture);
+        failover::plans::restart_standby(&fixture.view())
+    };
+    fn member<'a>(fixture: &'a mut Fixture, name: &str) -> &'a mut cluster::command::Member {
+        fixture.state.members.get_mut(&node(name)).expect("it is a member")
+    }
+    let restart = |name| Some(Change::RestartForSlots { node: node(name), pid: OLD_PID });
+    assert_eq!(decide(|_| ()), restart("n2"));
+    assert_eq!(decide(|f| member(f, "n2").tags.no_failover = true), restart("n2"));
+    assert_eq!(decide(|f| member(f, "n2").restart = Some(OLD_PID)), None, "one at a time");
+    // n2 has not replayed the primary's change, so it would start with the higher value again.
+    assert_eq!(decide(|f| server(f, "n2").restart_lowers_limits = false), restart("n3"));
+    assert_eq!(decide(|f| server(f, "n2").pending_restart.push("shared_buffers".into())), restart("n3"));
+    // The operator has changed the limit again, and has not asked for a restart yet.
+    assert_eq!(
+        decide(|f| f.me.server.get_or_insert_default().pending_restart = vec!["max_connections".into()]),
+        None
+    );
+    // Only n2 acknowledges commits.
+    assert_eq!(decide(|f| f.me.leading.get_or_insert_default().standbys.truncate(1)), restart("n3"));
+    assert_eq!(decide(|f| f.state.leadership.paused = true), None);
 }
 
 #[test]

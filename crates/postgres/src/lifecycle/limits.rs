@@ -16,7 +16,6 @@ use crate::command::run;
 use crate::config::parameters::ON_COMMAND_LINE;
 use crate::config::{ServerConfig, StandbyMinimums, upstream};
 use crate::error::Result;
-use crate::instance::Instance;
 use crate::lifecycle::Lifecycle;
 
 /// Single-user mode must not load extensions or wait for standbys.
@@ -38,7 +37,7 @@ impl Lifecycle {
         let max_prepared_transactions = u32::try_from(prepared).unwrap_or(u32::MAX);
         let floor = StandbyMinimums { max_prepared_transactions, ..StandbyMinimums::default() };
         let config = ServerConfig { floor, ..pg.config() };
-        let wanted = limits_of(pg, &config);
+        let wanted = config.limits(&pg.site.dir, pg.differences());
         if control.state != DbState::ShutDown || !wanted.is_below(&control.limits) {
             return Ok(false);
         }
@@ -61,12 +60,4 @@ impl Lifecycle {
         tracing::info!(from = ?control.limits, to = ?wanted, "recorded lower hot standby parameters in the WAL");
         Ok(true)
     }
-}
-
-/// The values that `config` gives the hot standby parameters, such as `max_connections`.
-fn limits_of(pg: &Instance, config: &ServerConfig) -> StandbyMinimums {
-    let all = config.in_force(&pg.site.dir, pg.differences());
-    // A value that is not a number lowers nothing; PostgreSQL validates it later.
-    let limit = |name: &str| all.get(name).and_then(|v| v.trim().parse().ok()).unwrap_or(u32::MAX);
-    StandbyMinimums::of(limit)
 }

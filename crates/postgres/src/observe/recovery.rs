@@ -11,6 +11,7 @@ use wal::control_file::{ControlFile, DbState};
 use crate::command::watched::progress;
 use crate::instance::{Instance, PROGRESS_EXPIRES, checkpoint_progress};
 use crate::observe::pause;
+use crate::settings::pending::restart_lowers_limits;
 
 /// What successive probes have seen of a server that replays or shuts down.
 #[derive(Debug)]
@@ -41,9 +42,10 @@ impl RecoveryProgress {
     }
 
     /// Sets `server.work` while the server replays local WAL or shuts down, and estimates `server.replay` if
-    /// SQL did not provide it. If replay is paused, adds the reason.
+    /// SQL did not provide it. Also adds what replay has revealed about the limits, and why it is paused.
     pub fn note_work(&self, server: &mut ServerReport) {
         pause::explain(&self.pg, server);
+        server.restart_lowers_limits = restart_lowers_limits(&self.pg, server);
         let mut recovery = self.recovery.lock();
         let starting = server.state == ServerState::Starting;
         if !starting && (server.state != ServerState::Standby || server.streaming.is_some()) {

@@ -7,9 +7,11 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster::policy::{compare_limit, leader_goes_first};
+use cluster::policy::{LIMITS, compare_limit, leader_goes_first};
+use cluster::report::{ServerReport, ServerState};
 use os::sync::Mutex;
 use tokio_postgres::SimpleQueryRow;
+use wal::control_file::ControlFile;
 
 use crate::config::StandbyMinimums;
 use crate::error::Result;
@@ -92,6 +94,18 @@ impl PendingRestart {
         let wanted = self.pg.config().in_force(&self.pg.site.dir, self.pg.differences());
         compare_limit(name, text(row, "setting")?, wanted.get(name)?)
     }
+}
+
+/// See `ServerReport::restart_lowers_limits`. The control file has the primary's limits as of the replay position.
+pub(crate) fn restart_lowers_limits(pg: &Instance, server: &ServerReport) -> bool {
+    let is_pending = server.pending_restart.iter().any(|name| LIMITS.contains(&name.as_str()));
+    if server.state != ServerState::Standby || !is_pending {
+        return false;
+    }
+    let Some(running) = *pg.running_limits.lock() else { return false };
+    let Ok(control) = ControlFile::read(&pg.site.dir.pgdata()) else { return false };
+    let configured = pg.config().limits(&pg.site.dir, pg.differences());
+    configured.is_below(&running) && !configured.is_below(&control.limits)
 }
 
 #[cfg(test)]
