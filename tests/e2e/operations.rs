@@ -123,6 +123,28 @@ fn member_in_maintenance_can_stop_without_alerts() {
     });
 }
 
+/// A shell sends SIGHUP to the process group when its terminal closes, and `pkill -HUP tanist` reaches the agent too.
+#[test]
+fn hangup_stops_no_process_of_a_member() {
+    run_test(async {
+        let cluster = TestCluster::begin("hangup", 1).await;
+        let node = cluster.leader().await;
+        let pids = || {
+            let pids = cluster.stage.pids(&node);
+            [pids.guard, pids.agent, pids.postmaster].map(Option::unwrap)
+        };
+        let before @ [guard, agent, postmaster] = pids();
+        for target in [-guard, agent, postmaster] {
+            assert!(playground::processes::send(target, nix::sys::signal::Signal::SIGHUP));
+        }
+        // This needs a round trip through the agent and the guard, so both have seen their signal.
+        tanist(&cluster, &["settings", "set", "work_mem=9MB"]);
+        crate::settings::every_server_has(&cluster, "work_mem", "9MB").await;
+        assert_eq!(pids(), before);
+        end_without_client_errors(cluster).await;
+    });
+}
+
 fn reload_guard(cluster: &TestCluster, node: &PlannedNode) {
     let guard = nix::unistd::Pid::from_raw(cluster.stage.pids(node).guard.unwrap());
     nix::sys::signal::kill(guard, nix::sys::signal::Signal::SIGUSR2).unwrap();

@@ -31,7 +31,12 @@ mod top;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let code = commands::parse().run().unwrap_or_else(|why| {
+    let cli = commands::parse();
+    if cli.is_service() {
+        // Neither a logout nor a request to reload may stop a service, even one that is still starting.
+        guard::sys::ignore_hangup();
+    }
+    let code = cli.run().unwrap_or_else(|why| {
         logging::fatal(&why);
         ExitCode::from(1)
     });

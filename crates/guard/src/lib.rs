@@ -386,9 +386,13 @@ impl Guard {
             match signal {
                 None | Some(Signal::SIGCHLD) => {}
                 Some(Signal::SIGUSR2) => self.reexec_due |= self.upgrade_check.begin(),
-                // A container receives SIGHUP as a request to reload.
-                Some(Signal::SIGHUP) if std::process::id() == 1 => {
-                    self.reexec_due |= self.upgrade_check.begin()
+                Some(Signal::SIGHUP) => {
+                    self.proxy.reload();
+                    // In a container, this is a request to reload everything. Elsewhere it may be a logout, which
+                    // must not start an upgrade.
+                    if std::process::id() == 1 {
+                        self.reexec_due |= self.upgrade_check.begin();
+                    }
                 }
                 Some(_) if self.draining.is_some() || self.ending.is_some() => self.end(true),
                 Some(Signal::SIGTERM) => self.draining = Some(Drain::new(Instant::now())),

@@ -60,8 +60,17 @@ impl ProxySupervisor {
 
     /// Tells the proxy to close its ports and to exit when its clients have finished their transactions.
     pub fn end(&self) {
+        self.signal(Signal::SIGTERM);
+    }
+
+    /// Tells the proxy to read its configuration again.
+    pub fn reload(&self) {
+        self.signal(Signal::SIGHUP);
+    }
+
+    fn signal(&self, signal: Signal) {
         if let Some(pid) = self.pid() {
-            let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
+            let _ = kill(Pid::from_raw(pid), signal);
         }
     }
 }

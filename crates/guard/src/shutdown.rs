@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   SIGTERM ─▶ switchover (primary only) ─▶ proxy drains ─▶ PostgreSQL's fast shutdown
-//!   SIGINT, SIGQUIT, SIGHUP ─────────────────────────────▶ PostgreSQL's fast shutdown
+//!   SIGINT, SIGQUIT ─────────────────────────────────────▶ PostgreSQL's fast shutdown
 //! ```
 //! The agent runs during the first two stages and says what is worth waiting for. The guard
 //! knows nothing about roles, and does not wait for an agent that does not answer.

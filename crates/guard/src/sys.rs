@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use nix::libc;
 use nix::sys::mman::{MlockAllFlags, mlockall};
 use nix::sys::prctl;
-use nix::sys::signal::{SigSet, SigmaskHow, Signal, sigprocmask};
+use nix::sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, signal, sigprocmask};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::{Gid, setgid, setgroups, setuid};
 use os::RunAs;
@@ -96,12 +96,19 @@ fn run_in_real_time() {
     }
 }
 
-/// Blocks SIGCHLD, SIGUSR2 and the termination signals, and returns a descriptor from which to read them.
-/// SIGHUP is included so that a closed terminal does not leave the server unguarded.
+/// Makes this process and its children ignore SIGHUP, as `nohup` does. A process can still act on the signal, by
+/// installing a handler or with `take_signals`.
+pub fn ignore_hangup() {
+    // SAFETY: no handler is installed, so no code runs in the context of a signal.
+    let _ = unsafe { signal(Signal::SIGHUP, SigHandler::SigIgn) };
+}
+
+/// Blocks SIGCHLD, the reload signals and the termination signals, and returns a descriptor from which to read
+/// them. Linux queues a blocked signal even if it is ignored.
 pub(crate) fn take_signals() -> std::io::Result<SignalFd> {
     let mut set = SigSet::empty();
-    let ends = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGHUP];
-    for signal in ends.into_iter().chain([Signal::SIGCHLD, Signal::SIGUSR2]) {
+    let ends = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT];
+    for signal in ends.into_iter().chain([Signal::SIGCHLD, Signal::SIGHUP, Signal::SIGUSR2]) {
         set.add(signal);
     }
     sigprocmask(SigmaskHow::SIG_BLOCK, Some(&set), None)?;

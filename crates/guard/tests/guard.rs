@@ -476,6 +476,18 @@ fn faults_start_and_expire_where_drills_are_allowed() {
 }
 
 #[test]
+fn hangup_reaches_the_proxy_and_stops_nothing_else() {
+    let guarded = TestGuard::start(GuardSetup { proxy: true, ..GuardSetup::default() });
+    let mut agent = guarded.agent();
+    let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
+    let proxy = pid_in(&guarded, "proxy.pid");
+    // The fake proxy has no handler, so the signal ends it. A guard that is stopping would start no other.
+    signal(guarded.pid().as_raw(), Signal::SIGHUP);
+    wait_until("another proxy", || pid_in(&guarded, "proxy.pid") != proxy);
+    assert_eq!(agent.status().postmaster, Some(postmaster));
+}
+
+#[test]
 fn a_proxy_outlives_agents_and_is_started_again_when_it_dies() {
     let guarded = TestGuard::start(GuardSetup { proxy: true, ..GuardSetup::default() });
     let agent = guarded.agent();

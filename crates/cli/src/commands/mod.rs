@@ -213,6 +213,22 @@ commands! {
     Man => man,
 }
 
+impl Cli {
+    /// Whether the command runs until it is stopped, and a cluster or its clients depend on it.
+    pub fn is_service(&self) -> bool {
+        matches!(
+            self.command,
+            Command::Run(_)
+                | Command::Witness(_)
+                | Command::Agent(_)
+                | Command::Postmaster(_)
+                | Command::Proxy(_)
+                | Command::Steer(_)
+                | Command::Cloudwatch(_)
+        )
+    }
+}
+
 /// Parses the arguments of this process. Exits after printing help or a usage error.
 pub fn parse() -> Cli {
     Cli::from_arg_matches(&help::command().get_matches()).unwrap_or_else(|why| why.exit())
