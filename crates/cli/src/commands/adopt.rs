@@ -75,6 +75,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let (settings, rules) = (first.parameters.len(), first.hba.len());
     plan.push(format!("{settings} parameters and {rules} pg_hba.conf rules will become cluster settings."));
     plan.extend(left.iter().map(|what| format!("Not imported: {what}")));
+    plan.extend(running.raised_limits(&first, &layout.data_dir)?);
     if running.standbys > 0 {
         plan.push(format!(
             "The existing standbys ({}) remain unmanaged until they join. For each, run 'tanist member add NAME' here, then 'tanist join --pgdata DIR' on the standby.",

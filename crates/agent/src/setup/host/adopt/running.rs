@@ -7,13 +7,14 @@ use std::path::{Path, PathBuf};
 
 use cluster::policy::CATCH_ALL_OFF;
 use cluster::{Settings, redact};
-use postgres::RunAs;
 use postgres::config::copied::CopiedSettings;
-use postgres::config::{hba, parameters};
+use postgres::config::{ServerConfig, StandbyMinimums, hba, parameters};
 use postgres::layout::MAIN_CONF;
 use postgres::quote::conninfo;
 use postgres::unlogged::{self, UnloggedReport};
+use postgres::{NodeDir, Programs, RunAs};
 use serde::Deserialize;
+use wal::control_file::ControlFile;
 
 use super::certificates::TlsFiles;
 use super::inherited::Inherited;
@@ -296,6 +297,16 @@ impl RunningServer {
         Ok(taken)
     }
 
+    /// Notices about the limits, such as `max_connections`, that this primary will raise as a member with the
+    /// settings `first`. They are given even if no standby is connected, because one may be down or read the archive.
+    pub fn raised_limits(&self, first: &Settings, data_dir: &Path) -> Result<Vec<String>, HostError> {
+        let control = ControlFile::read(&self.pgdata).map_err(|e| refusal(&self.pgdata, e.to_string()))?;
+        let mut config = ServerConfig { members: 1, ..ServerConfig::default() };
+        config.set_parameters(first);
+        let next = config.limits(&NodeDir::new(data_dir)?, Programs::find(&self.bin)?.differences);
+        Ok(limit_notices(&control.limits, &next))
+    }
+
     /// Notices for the operator about what the adoption changes.
     #[must_use]
     pub fn changes(&self, data_dir: &Path) -> Vec<String> {
@@ -353,6 +364,25 @@ impl RunningServer {
     }
 }
 
+fn limit_notices(now: &StandbyMinimums, next: &StandbyMinimums) -> Vec<String> {
+    let (mut changes, mut settings) = (Vec::new(), Vec::new());
+    for (name, old, new) in now.shortfalls(next) {
+        changes.push(format!("{name} from {old} to {new}"));
+        settings.push(format!("{name} = {new}"));
+    }
+    if changes.is_empty() {
+        return Vec::new();
+    }
+    vec![
+        format!("Adoption raises {}.", changes.join(", ")),
+        format!(
+            "Before you adopt, set at least {} on every existing standby and restart it, cascading standbys first. \
+             A standby with a lower value stops replaying WAL, and cannot start until you raise the value or it joins.",
+            settings.join(", ")
+        ),
+    ]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -384,6 +414,18 @@ mod tests {
                 .iter()
                 .any(|c| c == "Tanist manages these parameters: ssl_cert_file.")
         );
+    }
+
+    #[test]
+    fn plan_names_each_limit_that_rises_and_no_other() {
+        let now = StandbyMinimums::of(|_| 10);
+        assert!(limit_notices(&now, &StandbyMinimums { max_connections: 9, ..now }).is_empty());
+        for raised in cluster::policy::LIMITS {
+            let next = StandbyMinimums::of(|name| if name == raised { 24 } else { 10 });
+            let notices = limit_notices(&now, &next);
+            assert_eq!(notices[0], format!("Adoption raises {raised} from 10 to 24."));
+            assert!(notices[1].contains(&format!("at least {raised} = 24 on")), "{notices:?}");
+        }
     }
 
     #[test]
