@@ -200,8 +200,14 @@ fn cluster_shrinks_to_one_member_and_grows_back_to_two() {
         cluster.writes_flow().await;
         let gone = cluster.stage.plan.node_dir(&standby).join("store.gone");
         wait_until(|| gone.exists(), "the store to be retired").await;
+        wait_until(|| cluster.stage.pids(&standby).postmaster.is_none(), "its server to be gone").await;
+        let dir = cluster.stage.plan.node_dir(&standby);
+        std::fs::remove_dir_all(dir.join("pgdata")).unwrap();
         add_member(&cluster, &api, &standby);
         cluster.whole().await;
+        // The clone must wait until the primary has created the new member's slot.
+        let log = std::fs::read_to_string(dir.join("tanist.log")).unwrap();
+        assert!(!log.lines().any(|line| line.contains("slot") && line.contains("does not exist")), "{log}");
         assert_eq!(cluster.term().await, term, "unexpected election");
         cluster.end().await;
     });

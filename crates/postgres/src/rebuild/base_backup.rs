@@ -3,7 +3,7 @@
 //! `-R` is never used, because only `config::upstream` may set a server's upstream.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster::report::Progress;
 use tokio::time::sleep;
@@ -19,6 +19,9 @@ use crate::replication::pacing::APPLICATION;
 
 /// The time that a killed base backup gets to stop writing, and the primary to release its slot.
 const EXIT_WAIT: Duration = Duration::from_secs(1);
+/// How long a base backup waits for its slot on the primary, and how often it looks.
+const SLOT_WAIT: Duration = Duration::from_secs(10);
+const SLOT_POLL: Duration = Duration::from_millis(100);
 
 impl Rebuilder {
     /// Starts again without the rate limit if the WAL that is written meanwhile would fill the volume.
@@ -107,7 +110,9 @@ impl Rebuilder {
         ]);
         // This member has no slot in another cluster, so `pg_basebackup` creates a temporary one there.
         if self.sources.access_to(params.address).is_none() {
-            args.push(format!("--slot={}", self.pg.me()?.slot_name()));
+            let slot = self.pg.me()?.slot_name();
+            self.wait_for_slot(params.address, &slot).await;
+            args.push(format!("--slot={slot}"));
         }
         args.extend(
             ["--wal-method=stream", "--checkpoint=fast", "--no-password", "--progress"].map(String::from),
@@ -126,6 +131,19 @@ impl Rebuilder {
             waits || watched::progress_in("clone", line).map(report_progress).is_some()
         };
         watched::run("pg_basebackup", self.pg.program("pg_basebackup", &args), &watchdog, consume_line).await
+    }
+
+    /// Waits until the primary's agent has created the slot of a new member. `pg_basebackup` would notice its
+    /// absence only after a checkpoint, and each failure delays the next attempt. Errors are left for it to report.
+    async fn wait_for_slot(&self, address: &str, slot: &str) {
+        let query =
+            format!("SELECT to_json(count(*) > 0) FROM pg_replication_slots WHERE slot_name = '{slot}'");
+        let began = Instant::now();
+        while began.elapsed() < SLOT_WAIT
+            && matches!(self.sources.query_remote(address, &query).await, Ok(false))
+        {
+            sleep(SLOT_POLL).await;
+        }
     }
 }
 
