@@ -13,6 +13,14 @@ use crate::layout::{MAIN_CONF, NodeDir};
 pub fn include_ours_last(dir: &NodeDir, owner: RunAs) -> Result<bool> {
     let path = dir.conf("postgresql.conf");
     let text = durable::text_if_exists(&path)?;
+    let appended = appended_names(&text);
+    if !appended.is_empty() {
+        tracing::warn!(
+            "postgresql.conf was edited to set {}. Tanist's settings take precedence, and other members lack the \
+             edit; use 'tanist settings set' instead",
+            appended.join(", ")
+        );
+    }
     Ok(durable::replace_if_changed(&path, with_include_last(&text).as_bytes(), owner)?)
 }
 
@@ -26,6 +34,13 @@ pub fn overriding_text(dir: &NodeDir) -> Result<Option<String>> {
 fn overrules(text: &str) -> bool {
     let last = text.lines().rfind(|line| parameters::is_ever_forced(name_in(line)));
     !text.is_empty() && last.is_none_or(|line| line.trim() != our_line())
+}
+
+/// The settings that follow the include of `tanist.conf`, which only an edit by hand puts there.
+fn appended_names(text: &str) -> Vec<&str> {
+    let include = our_line();
+    let after = text.lines().skip_while(|line| line.trim() != include).filter(|line| line.trim() != include);
+    after.map(name_in).filter(|name| !name.is_empty()).collect()
 }
 
 fn our_line() -> String {
@@ -98,6 +113,13 @@ mod tests {
         let appended = format!("{once}fsync = off\n");
         assert_eq!(with_include_last(&appended), "port = 1\nfsync = off\ninclude 'tanist.conf'\n");
         assert_eq!(with_include_last("port = 1"), "port = 1\ninclude 'tanist.conf'\n");
+    }
+
+    #[test]
+    fn only_settings_after_the_include_count_as_appended() {
+        let ours = with_include_last("max_connections = 100\n");
+        assert!(appended_names(&ours).is_empty() && appended_names("max_connections = 100\n").is_empty());
+        assert_eq!(appended_names(&format!("{ours}# port = 1\n\n work_mem = 64\n")), ["work_mem"]);
     }
 
     #[test]
