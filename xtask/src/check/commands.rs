@@ -175,11 +175,12 @@ impl<'a> Commands<'a> {
 
 /// Splits a text into what precedes the first `tanist`, the rest of that command line, and what follows.
 fn split_at_command(text: &str) -> Option<(&str, &str, &str)> {
-    let is_word = |at: &usize| {
-        !text[..*at].ends_with(|c: char| c.is_alphanumeric() || "_-./".contains(c))
-            || text[..*at].ends_with("bin/")
+    let begins_command = |at: &usize| {
+        let before = &text[..*at];
+        let is_in_word = before.ends_with(|c: char| c.is_alphanumeric() || "_-./".contains(c));
+        (!is_in_word || before.ends_with("bin/")) && !before.ends_with("--package ")
     };
-    let at = text.match_indices("tanist ").map(|(at, _)| at).find(is_word)?;
+    let at = text.match_indices("tanist ").map(|(at, _)| at).find(begins_command)?;
     let (before, rest) = (&text[..at], &text[at + "tanist ".len()..]);
     let ends: &[&str] = match before.chars().last() {
         Some('\'') => &["'", "\n", " -- ", " | ", " && "],
