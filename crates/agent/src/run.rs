@@ -181,7 +181,7 @@ impl Agent {
         ControllerEvent::State(state)
     }
 
-    fn step(&mut self, event: ControllerEvent, channels: &Channels) {
+    fn step(&mut self, mut event: ControllerEvent, channels: &Channels) {
         if let ControllerEvent::Report(report) = &event {
             let state = self.context.view.state();
             if state.leadership.leader.as_ref() == Some(&report.member) {
@@ -193,6 +193,11 @@ impl Agent {
                     self.primary_confirmed_at = self.primary_reported_at;
                 }
             }
+        }
+        if let ControllerEvent::Probed(server, _) = &mut event {
+            let fitness = self.context.shared.fitness.lock();
+            server.cannot_serve.clone_from(&fitness.cannot_serve);
+            server.sorts_differently = fitness.sorts_differently;
         }
         let effects = self.controller.step(clock::now(), clock::unix_ms(), event);
         self.carry_out(effects, channels);

@@ -278,6 +278,10 @@ pub struct DatabaseDiagnostics {
     pub missing_extensions: Vec<String>,
     /// Collations with a version mismatch on this host.
     pub collations: Vec<Collation>,
+    /// Up to 10 of the indexes that use these collations.
+    pub indexes: Vec<String>,
+    /// Number of indexes that use these collations; null if it is unknown.
+    pub index_count: Option<usize>,
 }
 
 /// A collation whose actual version differs from the recorded one.

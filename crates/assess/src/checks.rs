@@ -1,6 +1,7 @@
 //! The problems that the members' own checks have found: test commits, volumes and critical settings.
 
 use api::requests::Problem;
+use api::routes::sorts_unlike_primary;
 use cluster::health::write_failure;
 use cluster::report::{Report, ReportedProblem, VolumeCondition, VolumeFault};
 
@@ -38,8 +39,43 @@ pub(super) fn of_host(report: &Report) -> impl Iterator<Item = Problem> {
         .iter()
         .map(of_volume)
         .chain(overload)
+        .chain(of_logins(report))
+        .chain(of_sort_order(report))
         .chain(of_extensions(report))
         .chain(findings.map(listed))
+}
+
+fn of_logins(report: &Report) -> Option<Problem> {
+    let why = report.server.as_ref()?.cannot_serve.as_ref()?;
+    let node = &report.member.node;
+    let repair = format!(
+        "install the locale on {node} if one is missing; if files are damaged, check its disk and run 'tanist reinit {node}'"
+    );
+    if report.leading.is_some() {
+        let what = format!("primary {node} cannot serve all clients ({why})");
+        return Some(problem("TAN0685", what, &format!("run 'tanist switchover'; then {repair}")));
+    }
+    let what = format!(
+        "{node} cannot serve clients ({why}), so it gets no reads and other members are promoted first"
+    );
+    Some(problem("TAN0685", what, &repair))
+}
+
+/// The primary's own mismatch is among the findings of its checkup, with the indexes to rebuild.
+fn of_sort_order(report: &Report) -> Option<Problem> {
+    if !sorts_unlike_primary(report) {
+        return None;
+    }
+    let node = &report.member.node;
+    let what = format!(
+        "{node} has a collation version mismatch and may sort text differently, so it gets no reads and other \
+         members are promoted first"
+    );
+    let advice = format!(
+        "give {node} the same versions of the C library and ICU as the primary, and restart it; during an operating \
+         system upgrade, upgrade the remaining hosts and rebuild the indexes after the switchover"
+    );
+    Some(problem("TAN0767", what, &advice))
 }
 
 fn of_extensions(report: &Report) -> Option<Problem> {

@@ -48,7 +48,7 @@ pub use instance::{FailureTracker, Instance, ServerEnvironment, WalScanner};
 pub use layout::NodeDir;
 pub use lifecycle::{Follower, Lifecycle, PromoteParams, Promoter};
 pub use observe::probe::{ProbeResult, Prober};
-pub use observe::{diagnostics, extensions, stats, unlogged, volumes};
+pub use observe::{collations, databases, diagnostics, extensions, stats, unlogged, volumes};
 pub use os::RunAs;
 pub use programs::Programs;
 pub use programs::selected::SelectedPrograms;

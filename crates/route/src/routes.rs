@@ -101,7 +101,7 @@ pub struct RouteMember {
     /// The amount of the primary's WAL that the member has not replayed; `None` if unknown.
     pub lag_bytes: Option<u64>,
     /// The member must not serve reads: it is joining, leaving, being re-cloned, quarantined or in
-    /// maintenance.
+    /// maintenance, or it is a standby that cannot serve or sorts text differently from the primary.
     pub maintenance: bool,
     /// The sending agent has no recent report from the member.
     pub unreachable: bool,
@@ -248,6 +248,14 @@ pub fn routes(
     routes
 }
 
+/// Whether `report` comes from a standby that has a collation version mismatch which the primary does not share.
+#[must_use]
+pub fn sorts_unlike_primary(report: &Report) -> bool {
+    let Some(server) = &report.server else { return false };
+    let is_shared = report.checkup.as_ref().is_some_and(|checkup| checkup.sorts_like_primary);
+    server.state == ServerState::Standby && server.sorts_differently && !is_shared
+}
+
 fn member(
     state: &ClusterState,
     node: &NodeId,
@@ -269,6 +277,9 @@ fn member(
     let will_stop =
         state.is_cutting_over() && state.cutover.as_ref().is_some_and(|cutover| cutover.plan.includes(&id));
     let is_outgoing = !leads && (will_stop || server.is_some_and(|s| state.is_superseded(s)));
+    let is_unfit = readable.is_some_and(|s| s.cannot_serve.is_some())
+        || (!leads && fresh.is_some_and(sorts_unlike_primary));
+    let is_excluded = m.state != MemberState::Voter || m.leaving || m.reinit || m.maintenance;
     RouteMember {
         name: node.clone(),
         postgres: m.addresses.postgres.clone(),
@@ -283,7 +294,7 @@ fn member(
         streaming: has_everything || readable.is_some_and(|s| s.streaming == Some(state.leadership.term)),
         replay_lag_ms: readable.map(|s| if has_everything { 0 } else { s.replay_lag_ms }),
         lag_bytes: leading.and_then(|l| behind(l.end)),
-        maintenance: m.state != MemberState::Voter || m.leaving || m.reinit || m.maintenance || is_outgoing,
+        maintenance: is_excluded || is_outgoing || is_unfit,
         unreachable: fresh.is_none(),
     }
 }
@@ -416,5 +427,29 @@ mod tests {
         };
         assert!(!told(|_| ()));
         assert!(told(|m| m.maintenance = true) && told(|m| m.leaving = true));
+    }
+
+    #[test]
+    fn standby_serves_no_reads_if_it_cannot_serve_or_sorts_unlike_the_primary() {
+        use cluster::report::{Checkup, ServerReport};
+        let id = MemberId::new(NodeId::new("n2").expect("it is a name"), 0);
+        let is_excluded = |server: &ServerReport, sorts_like_primary, leads: bool| {
+            let m = Member { raft_id: 2, state: MemberState::Voter, ..Member::default() };
+            let mut state =
+                ClusterState { members: [(id.node.clone(), m)].into(), ..ClusterState::default() };
+            state.leadership.phase = Phase::Elected;
+            state.leadership.leader = leads.then(|| id.clone());
+            let mut report = Report::first(id.clone());
+            report.server = Some(server.clone());
+            report.checkup = Some(Checkup { sorts_like_primary, ..Checkup::default() }.into());
+            let reports = BTreeMap::from([(id.node.clone(), (report, 0))]);
+            routes(&state, &reports, &id.node, LocalStatus::default()).members[0].maintenance
+        };
+        let fit = ServerReport { state: ServerState::Standby, ..ServerReport::default() };
+        let refusing = ServerReport { cannot_serve: Some("logins fail".into()), ..fit.clone() };
+        let sorting = ServerReport { sorts_differently: true, ..fit.clone() };
+        assert!(is_excluded(&refusing, false, false) && is_excluded(&sorting, false, false));
+        assert!(!is_excluded(&fit, false, false) && !is_excluded(&sorting, true, false));
+        assert!(!is_excluded(&refusing, false, true) && !is_excluded(&sorting, false, true));
     }
 }

@@ -82,6 +82,13 @@ impl Snapshot {
     }
 }
 
+/// The fields of `ServerReport` that the periodic checks decide. They apply to a stopped server too.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Fitness {
+    pub cannot_serve: Option<String>,
+    pub sorts_differently: bool,
+}
+
 #[derive(Debug, Default)]
 pub struct SharedSnapshot {
     snapshot: watch::Sender<Arc<Snapshot>>,
@@ -96,6 +103,7 @@ pub struct SharedSnapshot {
     pub(crate) failing_proxies: FailingProxies,
     /// The result of the last periodic checks, for the next report.
     pub(crate) checkup: Mutex<Option<Box<Checkup>>>,
+    pub(crate) fitness: Mutex<Fitness>,
     pub(crate) jobs: JobProgress,
     pub(crate) notified: Mutex<Option<Box<Notified>>>,
     /// What the periodic checks have read of this host's certificates.

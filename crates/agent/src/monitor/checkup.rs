@@ -1,20 +1,22 @@
 //! Periodically runs the inexpensive critical checks of `tanist doctor` on this member. The findings go into
 //! its reports.
 
+mod fitness;
+
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::diagnostics::{Diagnostics, LIMITS, ServerDiagnostics, ServerSetting};
 use cluster::command::Kind;
-use cluster::report::{Checkup, ReportedProblem, ServerReport, ServerState};
+use cluster::report::{Checkup, ReportedProblem, ServerState};
 use doctor::{ClusterFacts, HostFacts};
 use failover::forecast::ALIVE_MS;
 use host_config::HostConfig;
 use peers::identity;
-use postgres::extensions::{ExtensionCheck, Libraries};
 use postgres::{LocalServer, diagnostics};
 use tokio::task::block_in_place;
 
+use self::fitness::FitnessCheck;
 use super::initial_keys::InitialKeys;
 use crate::base::periodic::ROUND;
 use crate::base::snapshot::{SharedSnapshot, Snapshot};
@@ -24,18 +26,15 @@ use crate::security::{expiries, server_tls};
 const INTERVAL: Duration = Duration::from_secs(6);
 /// Limits the findings per error code, because every heartbeat includes them. `tanist doctor` lists them all.
 const PROBLEMS_PER_CODE_MAX: usize = 2;
-/// Limits the libraries and the missing extensions in a heartbeat.
-const LIBRARIES_MAX: usize = 64;
-/// A standby that lags by more may still list the libraries of extensions that were dropped long ago.
-const LIBRARIES_LAG_MS_MAX: u64 = 60_000;
 
 pub async fn run(config: HostConfig, local: Arc<LocalServer>, shared: Arc<SharedSnapshot>) {
     let mut own = Diagnostics::default();
     let mut initial_keys = block_in_place(|| InitialKeys::open(&config));
-    let mut extensions = ExtensionCheck::default();
+    let mut fitness = FitnessCheck::new(config.name.clone());
     loop {
         let awaits_server = config.kind == Kind::Data && own.server.is_none();
-        shared.periodic.rest(if awaits_server { ROUND * 2 } else { INTERVAL }).await;
+        wait_until_due(&shared, if awaits_server { ROUND * 2 } else { INTERVAL }, config.kind, &mut fitness)
+            .await;
         own.answered_ms = clock::unix_ms();
         block_in_place(|| {
             let ends = [&config.tls.cert, &config.tls.ca].map(|path| identity::ends_ms(path).ok());
@@ -49,17 +48,33 @@ pub async fn run(config: HostConfig, local: Arc<LocalServer>, shared: Arc<Shared
         own.server = match state.filter(|_| config.kind == Kind::Data) {
             // A server that does not answer keeps its earlier findings.
             Some(ServerState::Primary | ServerState::Standby) => {
-                check_extensions(&mut extensions, &local, reported_libraries(&config, &shared)).await;
+                fitness.run(&local, &shared).await;
                 query(&local, own.free_bytes).await.or(own.server.take())
             }
             Some(_) | None => None,
         };
+        if let Some(server) = &mut own.server {
+            server.databases = fitness.databases_to_reindex();
+        }
         let mut checkup = examine(config.name.as_str(), &own, &shared.snapshot());
-        checkup.libraries.extend(extensions.libraries().into_iter().take(LIBRARIES_MAX));
+        let verdict = fitness.conclude(&mut checkup);
         checkup.problems.extend(initial_keys.check(&config, &shared.state()).await);
         checkup.problems.extend(block_in_place(|| unusable_environment(&config)));
         checkup.problems.extend(block_in_place(|| unusable_file(&config, &shared)));
         *shared.checkup.lock() = Some(Box::new(checkup));
+        *shared.fitness.lock() = verdict;
+    }
+}
+
+/// Waits for about `interval`, or until the databases must be checked at once.
+async fn wait_until_due(shared: &SharedSnapshot, interval: Duration, kind: Kind, fitness: &mut FitnessCheck) {
+    let began = Instant::now();
+    loop {
+        shared.periodic.rest(ROUND).await;
+        let is_urgent = kind == Kind::Data && fitness.observe(&shared.snapshot());
+        if is_urgent || began.elapsed() + ROUND / 2 >= interval {
+            return;
+        }
     }
 }
 
@@ -80,26 +95,6 @@ fn unusable_file(config: &HostConfig, shared: &SharedSnapshot) -> Option<Reporte
         what: format!("{} cannot use a certificate or token file ({why})", config.name),
         advice: "Correct the file; the agent reloads it within seconds".into(),
     })
-}
-
-async fn check_extensions(check: &mut ExtensionCheck, local: &LocalServer, reported: Libraries) {
-    match check.find_missing(&local.pg, reported).await {
-        Ok(names) => local.prober.set_missing_extensions(names.into_iter().take(LIBRARIES_MAX).collect()),
-        Err(why) => tracing::debug!(%why, "could not check the libraries of extensions"),
-    }
-}
-
-/// The libraries that the other standbys have found in their databases.
-fn reported_libraries(config: &HostConfig, shared: &SharedSnapshot) -> Libraries {
-    let is_current =
-        |s: &ServerReport| s.state == ServerState::Standby && s.replay_lag_ms < LIBRARIES_LAG_MS_MAX;
-    let mut libraries = Libraries::new();
-    for (node, (report, age)) in shared.snapshot().reports.iter() {
-        if *node != config.name && *age < ALIVE_MS && report.server.as_ref().is_some_and(is_current) {
-            libraries.extend(report.checkup.iter().flat_map(|checkup| checkup.libraries.clone()));
-        }
-    }
-    libraries
 }
 
 async fn query(local: &LocalServer, free_bytes: Option<u64>) -> Option<ServerDiagnostics> {

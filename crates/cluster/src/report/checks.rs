@@ -1,6 +1,6 @@
 //! The results of the checks that an agent runs on its own host.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -31,6 +31,21 @@ pub struct Checkup {
     /// On a standby, the libraries that its databases need, each with the name of its extension.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub libraries: BTreeMap<String, String>,
+    /// The OIDs of the databases that refuse logins on this member.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub refusing_databases: BTreeSet<u32>,
+    /// The OIDs of the databases in which a named collation has a version mismatch on this member.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub mismatched_databases: BTreeSet<u32>,
+    /// The versions that this host's libraries give to the collations that have a mismatch.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub mismatched_versions: BTreeSet<String>,
+    /// The primary has the same mismatch, so reading from this standby is no worse than reading from the primary.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub sorts_like_primary: bool,
+    /// The version of the C library, if a database sorts with it and PostgreSQL does not record it (13 and 14).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub libc_version: Option<String>,
 }
 
 /// A volume that does not work, or is about to fill up.

@@ -8,6 +8,8 @@ use crate::facts::MemberFacts;
 use crate::finding::identifier;
 use crate::{ClusterFacts, Finding};
 
+pub const MISMATCH: &str = "TAN0767";
+
 /// Reindexes only user tables. Before PostgreSQL 16, `REINDEX DATABASE` also locks the system catalogs, which
 /// blocks logins and can deadlock. Catalog indexes do not depend on a collation version.
 const REINDEX_USER_TABLES: &str = "DO $$ DECLARE t regclass; BEGIN FOR t IN SELECT oid FROM pg_class \
@@ -35,27 +37,34 @@ pub fn changed(facts: &ClusterFacts) -> Vec<Finding> {
     found
 }
 
+/// Reports the primary's mismatches for `status`, which shows no shell command. The fix therefore has the SQL
+/// statements, and rebuilds only the affected indexes if all of them are known.
+pub fn on_primary(facts: &ClusterFacts) -> Vec<Finding> {
+    let Some(leader) = facts.leader() else { return Vec::new() };
+    let mut found = Vec::new();
+    for d in leader.server.databases.iter().filter(|d| !d.collations.is_empty()) {
+        let mut statements: Vec<String> = if d.index_count == Some(d.indexes.len()) {
+            d.indexes.iter().map(|index| format!("REINDEX INDEX {index}")).collect()
+        } else {
+            vec![reindex_database(&leader, d)]
+        };
+        statements.extend(refresh_versions(d));
+        let fix = format!("in database {} on the primary, run: {}", d.name, statements.join("; "));
+        found.push(Finding::critical(MISMATCH, describe(d), "", fix));
+    }
+    found
+}
+
 fn named(c: &Collation) -> &str {
     if c.name.is_empty() { "the default collation" } else { &c.name }
 }
 
 fn primary_mismatch(leader: &MemberFacts<'_>, d: &DatabaseDiagnostics) -> Finding {
-    let name = identifier(&d.name);
-    let refresh = d.collations.iter().map(|c| match c.name.as_str() {
-        "" => format!("ALTER DATABASE {name} REFRESH COLLATION VERSION"),
-        collation => format!("ALTER COLLATION {collation} REFRESH VERSION"),
-    });
-    let reindex = if Version(leader.server.version).features().reindex_skips_catalogs {
-        format!("REINDEX DATABASE {name}")
-    } else {
-        REINDEX_USER_TABLES.to_string()
-    };
-    let statements: Vec<String> = [reindex].into_iter().chain(refresh).collect();
-    let all: Vec<String> =
-        d.collations.iter().map(|c| format!("{} {} → {}", named(c), c.recorded, c.actual)).collect();
+    let mut statements = vec![reindex_database(leader, d)];
+    statements.extend(refresh_versions(d));
     Finding::critical(
-        "TAN0767",
-        format!("database {} has a collation version mismatch: {}", d.name, all.join(", ")),
+        MISMATCH,
+        describe(d),
         "Index scans on text columns may already miss rows on every member.",
         "reindex the database, which locks each index while it is rebuilt, then refresh the \
          collation versions",
@@ -63,9 +72,37 @@ fn primary_mismatch(leader: &MemberFacts<'_>, d: &DatabaseDiagnostics) -> Findin
     .run(leader.name, leader.sql(&d.name, &statements))
 }
 
+fn describe(d: &DatabaseDiagnostics) -> String {
+    let all: Vec<String> =
+        d.collations.iter().map(|c| format!("{} {} → {}", named(c), c.recorded, c.actual)).collect();
+    let listed = d.indexes.join(", ");
+    let indexes = match d.index_count {
+        None => String::new(),
+        Some(0) => "; no index is affected".to_string(),
+        Some(count) if count <= d.indexes.len() => format!("; indexes to rebuild: {listed}"),
+        Some(count) => format!("; indexes to rebuild: {listed} and {} more", count - d.indexes.len()),
+    };
+    format!("database {} has a collation version mismatch: {}{indexes}", d.name, all.join(", "))
+}
+
+fn reindex_database(leader: &MemberFacts<'_>, d: &DatabaseDiagnostics) -> String {
+    if Version(leader.server.version).features().reindex_skips_catalogs {
+        format!("REINDEX DATABASE {}", identifier(&d.name))
+    } else {
+        REINDEX_USER_TABLES.to_string()
+    }
+}
+
+fn refresh_versions(d: &DatabaseDiagnostics) -> impl Iterator<Item = String> {
+    d.collations.iter().map(|c| match c.name.as_str() {
+        "" => format!("ALTER DATABASE {} REFRESH COLLATION VERSION", identifier(&d.name)),
+        collation => format!("ALTER COLLATION {collation} REFRESH VERSION"),
+    })
+}
+
 fn standby_mismatch(m: &MemberFacts<'_>, d: &DatabaseDiagnostics, c: &Collation) -> Finding {
     Finding::critical(
-        "TAN0767",
+        MISMATCH,
         format!(
             "{} sorts text in database {} with version {} of {}, but the indexes were built with version {}",
             m.name,
@@ -108,5 +145,21 @@ mod tests {
         assert_eq!((found.len(), found[0].on.as_deref()), (1, Some("n1")));
         let command = found[0].command.as_ref().unwrap();
         assert!(command.contains("REINDEX") && command.contains("REFRESH COLLATION VERSION"), "{command}");
+    }
+
+    #[test]
+    fn status_rebuilds_single_indexes_only_if_it_knows_all_of_them() {
+        let fix = |index_count| {
+            let mut facts = crate::sample::healthy();
+            let database = &mut facts.server("n1").databases[0];
+            database.collations.push(other());
+            database.indexes.push("public.users_pkey".into());
+            database.index_count = index_count;
+            on_primary(&facts).remove(0).fix
+        };
+        let exact = "REINDEX INDEX public.users_pkey; ALTER DATABASE \"app\" REFRESH COLLATION VERSION";
+        assert!(fix(Some(1)).ends_with(exact));
+        assert!(!fix(Some(11)).contains("REINDEX INDEX") && fix(Some(11)).contains("REINDEX"));
+        assert_eq!(fix(None), fix(Some(11)));
     }
 }

@@ -1,5 +1,6 @@
 //! Checks for current problems, and whether the cluster can tolerate one more failure.
 
+use super::collations;
 use crate::facts::names;
 use crate::{ClusterFacts, Finding, Severity};
 
@@ -26,12 +27,15 @@ pub fn known(facts: &ClusterFacts) -> Vec<Finding> {
         };
         Finding::new(&p.code, level, &p.what, then, &p.advice)
     };
+    // The agents check more databases than the doctor does, so their finding may be the only one.
+    let finds_mismatch = !collations::changed(facts).is_empty();
     // Ignore the recorded broken backup chain (TAN1075) if the repository was just read directly.
     facts
         .status
         .problems
         .iter()
         .filter(|p| p.code != "TAN1075" || facts.repository().is_none())
+        .filter(|p| p.code != collations::MISMATCH || !finds_mismatch)
         .filter(|p| !REPEATED.contains(&p.code.as_str()))
         .map(finding)
         .collect()

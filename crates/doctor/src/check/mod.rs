@@ -129,15 +129,16 @@ pub const ALL: [Check; 39] = [
     check("proxy latency", Prerequisite::Leader, proxies::distant),
 ];
 
-/// The host checks that `tanist status` also reports, because they can find critical problems and need no new
-/// database session. `margin::REPEATED` lists their codes.
-pub const HOST_CHECKS: [fn(&ClusterFacts) -> Vec<Finding>; 8] = [
+/// The host checks that `tanist status` also reports, because they can find critical problems from the facts
+/// that an agent collects periodically. `margin::known` keeps them from being reported twice.
+pub const HOST_CHECKS: [fn(&ClusterFacts) -> Vec<Finding>; 9] = [
     files::errors,
     files::libraries,
     parameters::uneven,
     leading::crash_safety,
     leading::read_only,
     commits::weakened,
+    collations::on_primary,
     disk::room,
     certificates::expiring,
 ];

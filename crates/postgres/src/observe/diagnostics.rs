@@ -13,6 +13,7 @@ use crate::config::hba;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::layout::NodeDir;
+use crate::observe::collations;
 use crate::sql::SqlConnection;
 use cluster::postgres_version::VersionFeatures;
 
@@ -134,25 +135,12 @@ const ARCHIVER: &str = "SELECT json_build_object('archiver', json_build_object(
 const DATABASES: &str =
     "SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate ORDER BY oid";
 
-/// Lists a database's unlogged tables, missing extensions and changed collations. Named collations are
-/// checked only if an index uses them.
+/// Lists a database's unlogged tables and missing extensions.
 const DATABASE: &str = "SELECT json_build_object('name', current_database(),
     'unlogged', (SELECT coalesce(json_agg(name), '[]') FROM (SELECT oid::regclass::text AS name FROM pg_class
         WHERE relpersistence = 'u' AND relkind IN ('r', 'm') ORDER BY relpages DESC, oid LIMIT 20) AS t),
     'missing_extensions', (SELECT coalesce(json_agg(extname), '[]') FROM pg_extension
-        WHERE extname NOT IN (SELECT name FROM pg_available_extensions())),
-    'collations', (SELECT coalesce(json_agg(json_build_object('name', name, 'recorded', recorded, 'actual', actual)), '[]')
-        FROM (SELECT name, recorded, pg_collation_actual_version(oid) AS actual FROM (
-            SELECT c.oid, quote_ident(n.nspname) || '.' || quote_ident(c.collname) AS name,
-                c.collversion AS recorded
-            FROM pg_collation c JOIN pg_namespace n ON n.oid = c.collnamespace
-            WHERE c.collversion IS NOT NULL
-            AND EXISTS (SELECT FROM pg_index i WHERE c.oid = ANY (i.indcollation)) OFFSET 0) AS used
-        OWN) AS v WHERE actual <> recorded))";
-
-/// The database's default collation, whose version is recorded since PostgreSQL 15.
-const OWN: &str = "UNION ALL SELECT '', datcollversion, pg_database_collation_actual_version(oid)
-        FROM pg_database WHERE datname = current_database() AND datcollversion IS NOT NULL";
+        WHERE extname NOT IN (SELECT name FROM pg_available_extensions())))";
 
 /// Runs all queries within `LIMIT`. Fails only if it cannot connect.
 pub async fn ask(dir: &NodeDir, port: u16, features: &VersionFeatures) -> Result<DiagnosticsResult> {
@@ -171,10 +159,10 @@ pub async fn ask(dir: &NodeDir, port: u16, features: &VersionFeatures) -> Result
         Vec::new()
     });
     let names: Vec<&str> = rows.iter().filter_map(|row| row.get(0)).collect();
-    let query = DATABASE.replace("OWN", if features.database_collation { OWN } else { "" });
+    let collations = collations::query(features);
     let mut databases = Vec::new();
     for name in names.iter().take(DATABASES_MAX) {
-        match database(dir, port, name, &query, began).await {
+        match database(dir, port, name, &collations, began).await {
             Ok(facts) => databases.push(Value::Object(facts)),
             Err(why) => found.failed.push((format!("database {name}"), why.to_string())),
         }
@@ -210,12 +198,14 @@ async fn database(
     dir: &NodeDir,
     port: u16,
     name: &str,
-    query: &str,
+    collations: &str,
     began: Instant,
 ) -> Result<Map<String, Value>> {
     let connecting = tokio::time::timeout(time_left(began), SqlConnection::connect_to(dir, port, name)).await;
     let sql = connecting.map_err(|_| Error::Hung { what: "accept a connection", limit: LIMIT })??;
-    query_object(&sql, query, began).await
+    let mut facts = query_object(&sql, DATABASE, began).await?;
+    facts.extend(query_object(&sql, collations, began).await?);
+    Ok(facts)
 }
 
 async fn query_object(sql: &SqlConnection, query: &str, began: Instant) -> Result<Map<String, Value>> {

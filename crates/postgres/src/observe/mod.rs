@@ -1,5 +1,7 @@
 //! Reports on the server: the periodic probe, statistics and diagnostics.
 
+pub mod collations;
+pub mod databases;
 pub mod diagnostics;
 pub mod extensions;
 mod pause;
