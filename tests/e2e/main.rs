@@ -26,6 +26,7 @@ mod etcd;
 mod extensions;
 mod failover;
 mod faults;
+mod fitness;
 mod guard;
 mod harness;
 mod hba;

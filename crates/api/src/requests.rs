@@ -161,6 +161,9 @@ pub struct CommandOutcome {
     /// Whether the request changed anything.
     #[serde(default = "assume_changed")]
     pub changed: bool,
+    /// A risk of the request, which `said` also mentions. It begins with an error code.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// The default for `changed`, which older agents omit. It is true because they carry out every request that

@@ -65,7 +65,7 @@ pub async fn wait_for_leader(
             if change == LeaderChange::Switchover && now.why.starts_with("failover") {
                 said = format!("{said}. The switchover became a {}", now.why);
             }
-            return Ok(CommandOutcome { said, term: now.term, dry_run: false, changed: true });
+            return Ok(CommandOutcome { said, term: now.term, dry_run: false, changed: true, warning: None });
         }
         if change == LeaderChange::Switchover
             && now.term == before.term

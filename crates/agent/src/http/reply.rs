@@ -158,7 +158,8 @@ pub(super) fn submit_refusal(error: SubmitError) -> Response {
 }
 
 pub(super) fn done(state: &ClusterState, said: impl Into<String>, dry_run: bool) -> CommandOutcome {
-    CommandOutcome { said: said.into(), term: state.leadership.term.0, dry_run, changed: !dry_run }
+    let term = state.leadership.term.0;
+    CommandOutcome { said: said.into(), term, dry_run, changed: !dry_run, warning: None }
 }
 
 pub(super) fn parse_node(name: &str) -> Result<NodeId, Response> {

@@ -4,13 +4,13 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use api::endpoints;
-use api::requests::FailoverBody;
+use api::requests::{CommandOutcome, FailoverBody};
 use cluster::NodeId;
 
 use crate::globals::Globals;
 use crate::leader_change::{LeaderChange, wait_for_leader};
 use crate::output::print_done;
-use crate::output::terminal::confirm;
+use crate::output::terminal::{confirm, is_interactive};
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -34,15 +34,23 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let before = client.current_status().await?;
     let (to, accept_loss) = (args.to.clone(), args.accept_loss.clone());
     let mut body = FailoverBody { term: Some(before.term), to, accept_loss, dry_run: true };
-    if !args.dry_run && (!args.accept_loss.is_empty() || before.rds.is_some()) && !globals.yes {
+    let needs_consent = !args.accept_loss.is_empty() || before.rds.is_some();
+    let mut is_confirmed = false;
+    if !args.dry_run && !globals.yes && (needs_consent || is_interactive()) {
         let preview = client.call(endpoints::failover(&body)).await?;
-        confirm(&preview.said)?;
+        if needs_consent || preview.warning.is_some() {
+            confirm(&preview.said)?;
+            is_confirmed = true;
+        }
     }
     body.dry_run = args.dry_run;
     let done = client.call(endpoints::failover(&body)).await?;
     if args.dry_run || args.no_wait {
         return print_done(&done, globals.json);
     }
-    let done = wait_for_leader(client, &before, LeaderChange::Failover, args.to.as_ref()).await?;
-    print_done(&done, globals.json)
+    if !is_confirmed && let Some(warning) = &done.warning {
+        eprintln!("Warning: {warning}.");
+    }
+    let completed = wait_for_leader(client, &before, LeaderChange::Failover, args.to.as_ref()).await?;
+    print_done(&CommandOutcome { warning: done.warning, ..completed }, globals.json)
 }

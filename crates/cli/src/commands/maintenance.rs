@@ -64,7 +64,7 @@ async fn wait_until_begun(client: &Client, node: &NodeId, changed: bool) -> Resu
         let free = member.is_some_and(|m| m.maintenance && !m.sync && m.role != "leader");
         if free && (now.has_open_primary() || now.source.is_some()) {
             let said = format!("{node} is in maintenance and can be stopped safely");
-            return Ok(CommandOutcome { said, term: now.term, dry_run: false, changed });
+            return Ok(CommandOutcome { said, term: now.term, dry_run: false, changed, warning: None });
         }
         if !free && !is_underway(&now, node) {
             let events = client.history_since(0).await.unwrap_or_default();

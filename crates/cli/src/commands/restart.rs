@@ -100,7 +100,7 @@ async fn wait_for_restart(client: &Client, mut seen: u64, json: bool) -> Result<
         }
         let names = done.into_iter().collect::<Vec<String>>().join(", ");
         let said = format!("restarted {names} in {}", output::span(output::millis(began.elapsed())));
-        return Ok(CommandOutcome { said, term: now.term, dry_run: false, changed: true });
+        return Ok(CommandOutcome { said, term: now.term, dry_run: false, changed: true, warning: None });
     }
     bail!(
         "TAN0047: the restart reported no progress for {PROGRESS_LIMIT:?}. It may still be running; check 'tanist status'"

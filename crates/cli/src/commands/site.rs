@@ -151,7 +151,10 @@ async fn swap_sites(
             );
         }
         let said = format!("the first site is already {}", names(&second));
-        return print_done(&CommandOutcome { said, term: now.term, dry_run, changed: false }, json);
+        return print_done(
+            &CommandOutcome { said, term: now.term, dry_run, changed: false, warning: None },
+            json,
+        );
     }
     let settings = client.call(endpoints::show_settings()).await?.settings;
     if let Some(why) = ineligibility(&second, before.sync.acks as usize + 1, settings.across_zones) {
@@ -160,7 +163,10 @@ async fn swap_sites(
     let what = format!("new first site: {}; new second site: {}", names(&second), names(&first));
     if dry_run {
         let said = format!("dry run; {what}");
-        return print_done(&CommandOutcome { said, term: before.term, dry_run, changed: false }, json);
+        return print_done(
+            &CommandOutcome { said, term: before.term, dry_run, changed: false, warning: None },
+            json,
+        );
     }
     let all = second.iter().map(|m| NodeId::new(&m.name)).collect::<Result<Vec<_>, _>>()?;
     let moving = |to| TagsBody { moving_to: Some(to), ..TagsBody::default() };
@@ -214,7 +220,7 @@ fn ineligibility(site: &[MemberStatus], needed: usize, across_zones: bool) -> Op
 async fn switch_over_to(client: &Client, before: &Status, second: &[MemberStatus]) -> Result<CommandOutcome> {
     if let Some(m) = second.iter().find(|m| m.role == "leader") {
         let said = format!("{} is already the primary", m.name);
-        return Ok(CommandOutcome { said, term: before.term, dry_run: false, changed: false });
+        return Ok(CommandOutcome { said, term: before.term, dry_run: false, changed: false, warning: None });
     }
     let leader = NodeId::new(&wait_for_sync_standby(client, second).await?)?;
     let body = SwitchoverBody { to: Some(leader.clone()), ..SwitchoverBody::default() };

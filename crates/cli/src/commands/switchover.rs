@@ -11,6 +11,7 @@ use crate::args::{WhenArgs, duration_ms};
 use crate::globals::Globals;
 use crate::leader_change::{LeaderChange, wait_for_leader};
 use crate::output::print_done;
+use crate::output::terminal::{confirm, is_interactive};
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -45,6 +46,15 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         grace_ms: args.grace,
         dry_run: args.dry_run,
     };
+    let mut is_warned = false;
+    // A dry run takes time, and a cluster without problems has nothing to warn about.
+    if !args.dry_run && !globals.yes && is_interactive() && !before.problems.is_empty() {
+        let preview = SwitchoverBody { dry_run: true, ..body.clone() };
+        if let Some(warning) = client.call(endpoints::switchover(&preview).idempotent()).await?.warning {
+            confirm(&format!("Warning: {warning}"))?;
+            is_warned = true;
+        }
+    }
     let done = client.call(endpoints::switchover(&body).idempotent()).await?;
     // An unchanged result means that the target is already the primary, or that this switchover is already
     // running.
@@ -53,8 +63,11 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     if is_primary || args.dry_run || args.no_wait || args.when.at.is_some() {
         return print_done(&done, globals.json);
     }
+    if !is_warned && let Some(warning) = &done.warning {
+        eprintln!("Warning: {warning}.");
+    }
     let completed = wait_for_leader(client, &before, LeaderChange::Switchover, args.to.as_ref()).await?;
-    print_done(&CommandOutcome { changed: done.changed, ..completed }, globals.json)
+    print_done(&CommandOutcome { changed: done.changed, warning: done.warning, ..completed }, globals.json)
 }
 
 fn grace_ms(text: &str) -> Result<u64, String> {

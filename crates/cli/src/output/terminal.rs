@@ -17,10 +17,15 @@ pub fn width() -> usize {
     if std::io::stdout().is_terminal() { size().0 } else { usize::MAX }
 }
 
+/// Whether somebody can answer a prompt.
+pub fn is_interactive() -> bool {
+    std::io::stdin().is_terminal()
+}
+
 /// Asks for confirmation. Fails if stdin is not a terminal.
 pub fn confirm(what: &str) -> Result<()> {
     let refused = "the operation was not confirmed, and nothing was changed. Use --yes to confirm it";
-    if !std::io::stdin().is_terminal() {
+    if !is_interactive() {
         bail!("TAN0009: {refused}");
     }
     eprint!("{what}.\nContinue? [y/N] ");

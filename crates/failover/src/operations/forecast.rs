@@ -20,4 +20,4 @@ pub use new_store::{DeadMember, NewStore, NewStoreError, NewStoreForecast, forec
 pub use refusal::{AbsentMember, ForecastError, RequiredStandby};
 pub use reinit::{ReinitImpact, may_discard, reinit};
 pub use restart::{RestartPlan, RestartRequest, maintenance, restart};
-pub use switchover::switchover;
+pub use switchover::{promotion_warning, require_able_to_serve, switchover};

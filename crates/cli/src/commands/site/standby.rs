@@ -95,7 +95,10 @@ pub async fn link(client: &Client, status: &Status, args: &LinkArgs, json: bool)
             return Err(unusable(path, "it contains a different link; use --renew with a new file"));
         }
         let said = format!("{} already contains the link for '{}'", path.display(), args.name);
-        return print_done(&CommandOutcome { said, term: status.term, dry_run: false, changed: false }, json);
+        return print_done(
+            &CommandOutcome { said, term: status.term, dry_run: false, changed: false, warning: None },
+            json,
+        );
     }
     // Create the file first, so that a working password is not replaced by one that cannot be saved.
     let mut file = OpenOptions::new()
@@ -117,7 +120,10 @@ pub async fn link(client: &Client, status: &Status, args: &LinkArgs, json: bool)
         args.name,
         status.cluster
     );
-    print_done(&CommandOutcome { said, term: status.term, dry_run: false, changed: true }, json)
+    print_done(
+        &CommandOutcome { said, term: status.term, dry_run: false, changed: true, warning: None },
+        json,
+    )
 }
 
 pub async fn follow(client: &Client, args: &FollowArgs, yes: bool, json: bool) -> Result<ExitCode> {

@@ -34,6 +34,9 @@ pub enum ForecastError {
         "PostgreSQL on {_0} would fail to restart: a library in shared_preload_libraries is not installed"
     )]
     MissingLibrary(NodeId),
+    /// The member that the operator named as the next primary would fail the applications.
+    #[display("{node} cannot serve clients ({why})")]
+    CannotServe { node: NodeId, why: String },
     /// Commits would block while `node` is stopped.
     #[display("too few synchronous standbys while {node} is stopped: {there} available, {needed} required")]
     Awaited { node: NodeId, there: usize, needed: usize },
@@ -51,6 +54,7 @@ impl ForecastError {
             Self::Needed(_) => "TAN0625",
             Self::ReplayPaused(_) => "TAN0131",
             Self::MissingLibrary(_) => "TAN0756",
+            Self::CannotServe { .. } => "TAN0685",
             Self::Awaited { .. } => "TAN0633",
         }
     }
@@ -66,6 +70,9 @@ impl ForecastError {
             }
             Self::MissingLibrary(node) => alloc::format!(
                 "Install the library that 'tanist status' names on {node}, and retry when it is no longer listed"
+            ),
+            Self::CannotServe { node, .. } => alloc::format!(
+                "Nothing was changed. Name another member or none, or repair {node} as 'tanist status' advises"
             ),
             Self::Awaited { .. } => {
                 "Restore another standby first. For a restart, --yes proceeds and blocks writes until the \

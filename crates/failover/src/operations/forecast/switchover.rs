@@ -8,6 +8,7 @@ use cluster::report::ServerReport;
 use cluster::state::Phase;
 use cluster::{CommandRefusal, MemberId, NodeId};
 
+use super::refusal::ForecastError;
 use crate::election::switchover::{Successors, catch_up_limit_ms};
 use crate::state::ClusterSnapshot;
 
@@ -48,11 +49,34 @@ pub fn switchover(
     best.map(|m| m.node).ok_or(CommandRefusal::NoCandidate(why.into()))
 }
 
+/// Refuses `node` as the next primary if it is known to be unable to serve the applications.
+pub fn require_able_to_serve(snapshot: ClusterSnapshot<'_>, node: &NodeId) -> Result<(), ForecastError> {
+    match snapshot.alive(node).and_then(|report| report.server.as_ref()?.cannot_serve.clone()) {
+        Some(why) => Err(ForecastError::CannotServe { node: node.clone(), why }),
+        None => Ok(()),
+    }
+}
+
+/// What the operator must know before `node` is promoted, if anything.
+#[must_use]
+pub fn promotion_warning(snapshot: ClusterSnapshot<'_>, node: &NodeId) -> Option<String> {
+    if !snapshot.alive(node)?.server.as_ref()?.sorts_differently {
+        return None;
+    }
+    Some(alloc::format!(
+        "TAN0767: {node} has a collation version mismatch. Once it is the primary, queries may miss rows and unique \
+         indexes may accept duplicates, until you rebuild the indexes on text columns"
+    ))
+}
+
 /// Why `member` is not ready to be the target of a switchover; `None` if it is ready.
 fn unready(snapshot: ClusterSnapshot<'_>, successors: &Successors<'_>, member: &MemberId) -> Option<String> {
     let node = &member.node;
     if !snapshot.is_reachable(member) {
         return Some(alloc::format!("the agent of {node} is unreachable"));
+    }
+    if let Err(refusal) = require_able_to_serve(snapshot, node) {
+        return Some(alloc::format!("{refusal}"));
     }
     let server = snapshot.reports.get(node).and_then(|(report, _)| report.server.as_ref());
     if let Some(slot) = server.and_then(ServerReport::lacking_slot) {
