@@ -3,7 +3,7 @@
 use api::requests::Problem;
 use api::routes::sorts_unlike_primary;
 use cluster::health::write_failure;
-use cluster::report::{Report, ReportedProblem, VolumeCondition, VolumeFault};
+use cluster::report::{Report, ReportedProblem, ServerState, VolumeCondition, VolumeFault};
 
 use super::problems::problem;
 
@@ -46,12 +46,13 @@ pub(super) fn of_host(report: &Report) -> impl Iterator<Item = Problem> {
 }
 
 fn of_logins(report: &Report) -> Option<Problem> {
-    let why = report.server.as_ref()?.cannot_serve.as_ref()?;
+    let server = report.server.as_ref()?;
+    let why = server.cannot_serve.as_ref()?;
     let node = &report.member.node;
     let repair = format!(
         "install the locale on {node} if one is missing; if files are damaged, check its disk and run 'tanist reinit {node}'"
     );
-    if report.leading.is_some() {
+    if server.state == ServerState::Primary {
         let what = format!("primary {node} cannot serve all clients ({why})");
         return Some(problem("TAN0685", what, &format!("run 'tanist switchover'; then {repair}")));
     }
