@@ -27,6 +27,7 @@ mod etcd;
 mod extensions;
 mod failover;
 mod faults;
+mod fitness;
 mod guard;
 mod harness;
 mod hba;
