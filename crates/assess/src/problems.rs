@@ -194,7 +194,7 @@ pub(crate) fn problems(
     {
         let (purpose, limit) = (&cutover.plan.purpose, api::units::span(cutover.plan.pause_limit_ms));
         let advice = format!(
-            "no action is needed: it is rolled back if the pause exceeds {limit}; 'tanist operations' shows its progress"
+            "no action is needed: it is rolled back if the pause exceeds {limit}; 'tanist operation list' shows its progress"
         );
         all.push(problem(
             "TAN0610",

@@ -83,8 +83,7 @@ pub fn outlook(
         Candidate {
             wal_end: p.flush,
             has_volume_fault: !volumes(&p.member).is_empty(),
-            missing_extensions: report(&p.member).map_or(0, |r| r.missing_extensions().len()),
-            ..Candidate::default()
+            ..Candidate::of(state, &p.member, report(&p.member).and_then(|r| r.server.as_ref()))
         }
         .rank(state, &p.member)
     });

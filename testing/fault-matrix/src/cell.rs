@@ -59,6 +59,8 @@ pub enum Fault {
     Volume(Volume, VolumeFault),
     /// Steps the host's wall clock by this many seconds, and back again. Meanwhile a standby leaves and rejoins.
     Clock(i64),
+    /// Damages recent WAL, and crashes the primary. A standby has not replayed that WAL, and the other lacks it.
+    DamagedWal,
     /// Power is lost everywhere.
     Power,
 }
@@ -89,7 +91,7 @@ pub fn all() -> Vec<Cell> {
     let mut faults = vec![Fault::CutOff, Fault::CutFromOne];
     faults.extend([Fault::CutOneWay(Direction::In), Fault::CutOneWay(Direction::Out), Fault::PortClosed]);
     faults.extend([Fault::DiskFull, Fault::DiskHung, Fault::DiskHungIsolated]);
-    faults.extend([Fault::Clock(JUMP), Fault::Clock(-JUMP)]);
+    faults.extend([Fault::Clock(JUMP), Fault::Clock(-JUMP), Fault::DamagedWal]);
     for volume in Volume::ALL {
         faults.extend(VolumeFault::ALL.map(|fault| Fault::Volume(volume, fault)));
     }
@@ -177,15 +179,16 @@ impl Fault {
             Fault::Clock(seconds) if *seconds > 0 => "clock/ahead".into(),
             Fault::Clock(_) => "clock/behind".into(),
             Fault::Volume(volume, fault) => format!("{}/{}", volume.label(), fault.label()),
+            Fault::DamagedWal => "wal/damaged".into(),
             Fault::Power => "power".into(),
         }
     }
 
-    /// The fault's duration, which is zero for a kill or a power loss.
+    /// The fault's duration, which is zero for a kill, damage or a power loss.
     #[must_use]
     pub fn lasts(&self) -> Duration {
         match self {
-            Fault::Process(_, ProcessFault::Kill) | Fault::Power => Duration::ZERO,
+            Fault::Process(_, ProcessFault::Kill) | Fault::DamagedWal | Fault::Power => Duration::ZERO,
             Fault::Process(_, ProcessFault::Stop(seconds)) => Duration::from_secs(*seconds),
             Fault::CutOff | Fault::CutFromOne | Fault::CutOneWay(_) | Fault::PortClosed => CUT,
             Fault::DiskFull => FULL,
@@ -206,9 +209,9 @@ mod tests {
         let cells = all();
         let ids: BTreeSet<String> = cells.iter().map(Cell::id).collect();
         assert_eq!(ids.len(), cells.len(), "two cells of one name");
-        // Per mode: (9 processes x 4 signals, 5 cuts, 3 disks, 8 volumes and 2 clocks) x 2 roles, and power
-        // loss.
-        assert_eq!(cells.len(), 2 * (9 * 4 * 2 + 18 * 2 + 1));
+        // Per mode: (9 processes x 4 signals, 5 cuts, 3 disks, 8 volumes, 2 clocks and damaged WAL) x 2
+        // roles, and power loss.
+        assert_eq!(cells.len(), 2 * (9 * 4 * 2 + 19 * 2 + 1));
         assert_eq!(cells.iter().filter(|c| c.impossible().is_some()).count(), 2 * 2 * 4);
         assert_eq!(cells.iter().filter(|c| c.needs_cascade()).count(), 2 * (4 + 1));
         assert!(cells.windows(2).all(|w| w[0].length() <= w[1].length()));

@@ -14,7 +14,7 @@ use crate::fault::clock::HostClock;
 use crate::fault::link::Direction;
 use crate::fault::process::{FreezeFault, ProcessTarget};
 use crate::fault::volume::{Volume, VolumeFault};
-use crate::fault::{disk, link, power, process};
+use crate::fault::{disk, link, power, process, wal};
 use crate::harness::Harness;
 
 /// The delay before a killed guard is restarted, as a service manager would do.
@@ -23,6 +23,11 @@ const RESTART: Duration = Duration::from_secs(1);
 const WRITE_WAL: &str =
     "SELECT count(pg_logical_emit_message(false, 'x', repeat('y', 1000000))) FROM generate_series(1, 60)";
 const WRITE_WAL_LIMIT: Duration = Duration::from_secs(4);
+
+/// The contents of the WAL record that is damaged.
+const MARKER: &str = "to be damaged";
+/// How long the load commits before and after that record.
+const AROUND_MARKER: Duration = Duration::from_millis(300);
 
 /// The target of a fault, and the resources prepared for it.
 pub struct Victim {
@@ -84,6 +89,8 @@ pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(
         }
         _ => None,
     };
+    let held =
+        if cell.fault == Fault::DamagedWal { write_marker(harness, cell, victim).await? } else { None };
     let began = Instant::now();
     let active = block_in_place(|| begin(harness, cell, victim))?;
     if let Fault::DiskFull | Fault::Volume(Volume::Wal, VolumeFault::Full) = cell.fault {
@@ -94,7 +101,7 @@ pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(
         rejoin_standby(harness, victim, clock).await.map_err(|e| format!("while the clocks differ: {e}"))?;
         check_clocks_differ(harness, victim).await?;
     }
-    block_in_place(|| drop(active));
+    block_in_place(|| drop((active, held)));
     match cell.fault {
         Fault::CutOff => crate::fault::heal(&harness.stage, &victim.node).map_err(words)?,
         Fault::Clock(_) => victim.clock.as_ref().map_or(Ok(()), |c| c.set(0)).map_err(words)?,
@@ -112,6 +119,7 @@ pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(
         | Fault::DiskFull
         | Fault::DiskHung
         | Fault::DiskHungIsolated
+        | Fault::DamagedWal
         | Fault::Power => {}
     }
     let ended = Instant::now();
@@ -123,6 +131,31 @@ pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(
         }
     }
     Ok((began, ended))
+}
+
+/// Writes `MARKER` among the commits of the load. If the victim is a standby, pauses its replay, and returns the fault
+/// that keeps this WAL from the other standby.
+async fn write_marker(
+    harness: &Harness,
+    cell: &Cell,
+    victim: &Victim,
+) -> Result<Option<FreezeFault>, String> {
+    let run = async |node: &PlannedNode, sql: &str| {
+        let session = reader(harness, node).await.ok_or(format!("{} accepts no connection", node.name))?;
+        session.batch_execute(sql).await.map_err(|why| why.to_string())
+    };
+    let mut held = None;
+    if cell.role == TargetRole::Standby {
+        run(&victim.node, "SELECT pg_wal_replay_pause()").await?;
+        let others = victim.one_other(cell);
+        let receivers =
+            others.iter().flat_map(|other| process::find(&harness.stage, other, ProcessTarget::Walreceiver));
+        held = Some(process::freeze(&receivers.collect::<Vec<_>>()));
+    }
+    tokio::time::sleep(AROUND_MARKER).await;
+    run(&victim.leader, &format!("SELECT pg_logical_emit_message(true, 'tanist-test', '{MARKER}')")).await?;
+    tokio::time::sleep(AROUND_MARKER).await;
+    Ok(held)
 }
 
 /// Restarts a standby whose clock differs from the primary's. It must become synchronous again.
@@ -202,6 +235,13 @@ fn begin(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<ActiveFault,
         Fault::Clock(seconds) => {
             let clock = victim.clock.as_ref().ok_or("the fake clock was not set up".to_string())?;
             clock.set(seconds).map(|()| ActiveFault::Nothing).map_err(words)
+        }
+        Fault::DamagedWal => {
+            if !wal::damage(stage, node, MARKER) {
+                return Err(format!("the marker is not in the WAL of {}", node.name));
+            }
+            crate::fault::kill_postmaster(stage, &victim.leader);
+            Ok(ActiveFault::Nothing)
         }
         Fault::Power => power::lose(stage, &harness.disks).map(|()| ActiveFault::Nothing).map_err(words),
     }

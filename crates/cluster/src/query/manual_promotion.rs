@@ -14,7 +14,7 @@ use crate::types::{Lsn, Position, Term, Timeline};
 pub const QUARANTINE_PREFIX: &str = "its server was promoted manually";
 
 /// A history with more consecutive manual promotions is not recognized, and has no position.
-const PROMOTIONS_MAX: usize = 8;
+const PROMOTIONS_MAX: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManualPromotion {

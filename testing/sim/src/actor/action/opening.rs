@@ -159,6 +159,9 @@ impl World {
         self.end_receiver(at);
         self.next_record += 1;
         let id = self.next_record;
+        if self.hosts[at].server.wal.written.is_some() {
+            self.hosts[at].ghost.acked = None;
+        }
         self.hosts[at].server.promote(taken, id);
         self.hosts[at].server.signal_file = !self.has_mutation(Env::NoStandbySignal);
         self.note(Some(at), || format!("is primary of term {term} on timeline {taken}"));
