@@ -68,7 +68,10 @@ async fn election_waits_for_an_intact_copy(cluster: &TestCluster) {
     drop(held);
     let status = cluster.wait_until("the election to wait", |status| has_problem(status, "TAN0688")).await;
     assert!(has_problem(&status, "TAN0659") && !status.writable, "{status:?}");
-    assert!(try_tanist(cluster, &["failover", "--yes"]).unwrap_err().contains("TAN0688"));
+    let is_refused =
+        || try_tanist(cluster, &["failover", "--dry-run"]).is_err_and(|why| why.contains("TAN0688"));
+    wait_until(is_refused, "a failover to be refused").await;
+    local_sql(cluster, &damaged, "SELECT pg_wal_replay_resume()");
     cluster.stage.start(&primary).unwrap();
     expect_rows(cluster, "3").await;
 }

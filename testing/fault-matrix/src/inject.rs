@@ -103,6 +103,8 @@ pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(
     }
     block_in_place(|| drop((active, held)));
     match cell.fault {
+        // This fails harmlessly unless the victim is still a running standby.
+        Fault::DamagedWal => drop(run_sql(harness, &victim.node, "SELECT pg_wal_replay_resume()").await),
         Fault::CutOff => crate::fault::heal(&harness.stage, &victim.node).map_err(words)?,
         Fault::Clock(_) => victim.clock.as_ref().map_or(Ok(()), |c| c.set(0)).map_err(words)?,
         // These faults need a remount, so the member is killed to release the volume.
@@ -119,7 +121,6 @@ pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(
         | Fault::DiskFull
         | Fault::DiskHung
         | Fault::DiskHungIsolated
-        | Fault::DamagedWal
         | Fault::Power => {}
     }
     let ended = Instant::now();
@@ -140,22 +141,28 @@ async fn write_marker(
     cell: &Cell,
     victim: &Victim,
 ) -> Result<Option<FreezeFault>, String> {
-    let run = async |node: &PlannedNode, sql: &str| {
-        let session = reader(harness, node).await.ok_or(format!("{} accepts no connection", node.name))?;
-        session.batch_execute(sql).await.map_err(|why| why.to_string())
-    };
     let mut held = None;
     if cell.role == TargetRole::Standby {
-        run(&victim.node, "SELECT pg_wal_replay_pause()").await?;
+        run_sql(harness, &victim.node, "SELECT pg_wal_replay_pause()").await?;
         let others = victim.one_other(cell);
         let receivers =
             others.iter().flat_map(|other| process::find(&harness.stage, other, ProcessTarget::Walreceiver));
         held = Some(process::freeze(&receivers.collect::<Vec<_>>()));
     }
     tokio::time::sleep(AROUND_MARKER).await;
-    run(&victim.leader, &format!("SELECT pg_logical_emit_message(true, 'tanist-test', '{MARKER}')")).await?;
+    run_sql(
+        harness,
+        &victim.leader,
+        &format!("SELECT pg_logical_emit_message(true, 'tanist-test', '{MARKER}')"),
+    )
+    .await?;
     tokio::time::sleep(AROUND_MARKER).await;
     Ok(held)
+}
+
+async fn run_sql(harness: &Harness, node: &PlannedNode, sql: &str) -> Result<(), String> {
+    let session = reader(harness, node).await.ok_or(format!("{} accepts no connection", node.name))?;
+    session.batch_execute(sql).await.map_err(|why| why.to_string())
 }
 
 /// Restarts a standby whose clock differs from the primary's. It must become synchronous again.

@@ -41,7 +41,9 @@ fn fence_non_primary(view: &View<'_>) -> Option<Action> {
     let elected = view.my_id().and_then(|me| view.state.last_elected(&me)).unwrap_or(Term(0));
     let read_write = matches!(view.server_state(), ServerState::Primary | ServerState::Promoting);
     // Only a stopped server shows whether anything was committed after a manual promotion.
-    let is_unexamined = view.server_state() == ServerState::Standby && view.manual_promotion().is_some();
+    let is_unexamined = view.server_state() == ServerState::Standby
+        && view.manual_promotion().is_some()
+        && view.me.rebuilt != view.term();
     if read_write || is_unexamined || (resigned < elected && !on(Mutant::QuietPast)) {
         return Some(Action::Fence { term: elected.max(resigned) });
     }

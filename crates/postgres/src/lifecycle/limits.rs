@@ -9,18 +9,11 @@
 //! Acknowledged commits are safe: no client connects, and WAL is only appended. If another member is elected
 //! after all, these records are rewound. A server that crashed recovers as a standby with its old limits.
 
-use os::durable;
 use wal::control_file::{ControlFile, DbState};
 
-use crate::command::run;
-use crate::config::parameters::ON_COMMAND_LINE;
-use crate::config::{ServerConfig, StandbyMinimums, upstream};
+use crate::config::{ServerConfig, StandbyMinimums};
 use crate::error::Result;
 use crate::lifecycle::Lifecycle;
-
-/// Single-user mode must not load extensions or wait for standbys.
-const SINGLE_USER_SETTINGS: [(&str, &str); 3] =
-    [("shared_preload_libraries", ""), ("synchronous_commit", "local"), ("synchronous_standby_names", "")];
 
 impl Lifecycle {
     /// If limits such as `max_connections` were lowered, writes the new values to the WAL of the elected
@@ -44,19 +37,8 @@ impl Lifecycle {
         let _held = self.settings.lock_files().await;
         self.wait_for_data_dir().await;
         pg.site.guard.kill_tree().await?;
-        let (owner, features) = (pg.site.run_as, pg.differences());
-        config.install(&pg.site.dir, features, owner)?;
-        self.scanner.forget_stopped_end();
-        // Remove the standby file, because single-user mode does not support standby mode. Every later start
-        // recreates it first.
-        durable::remove(&pg.site.dir.conf(upstream::standby_file(features)))?;
-        let mut args = vec!["--single".to_string(), "-D".into(), pgdata.display().to_string()];
-        let always = ON_COMMAND_LINE.iter().chain(&SINGLE_USER_SETTINGS);
-        args.extend(always.flat_map(|(name, value)| ["-c".to_string(), format!("{name}={value}")]));
-        args.push("postgres".to_string());
-        let ran = run("postgres", pg.program("postgres", &args)).await;
-        upstream::make_standby(&pg.site.dir, features, owner)?;
-        ran?;
+        config.install(&pg.site.dir, pg.differences(), pg.site.run_as)?;
+        self.run_single_user(&[]).await?;
         tracing::info!(from = ?control.limits, to = ?wanted, "recorded lower hot standby parameters in the WAL");
         Ok(true)
     }

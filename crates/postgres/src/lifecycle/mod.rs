@@ -4,6 +4,7 @@ mod follow;
 mod limits;
 mod moving_sessions;
 mod promotion;
+mod single_user;
 mod start_stop;
 
 pub use follow::Follower;

@@ -93,6 +93,7 @@ impl Rebuilder {
         if self.truncate_if_unreplayed(&own, source, fork).await? {
             return self.after_rebuild(&self.pg.site.dir.pgdata());
         }
+        self.checkpoint_abandoned_timeline(&own, source).await?;
         let held = self.hold_wal(own, fork).await?;
         report_progress(progress("rewind", None, "running pg_rewind"));
         let pgdata = self.pg.site.dir.pgdata();
@@ -111,6 +112,19 @@ impl Rebuilder {
             tracing::warn!(%why, "could not restore the WAL that pg_rewind removed");
         }
         self.after_rebuild(&pgdata)
+    }
+
+    /// Before PostgreSQL 16, `pg_rewind` takes the target's timeline from its last checkpoint. It would overlook a
+    /// promotion that no checkpoint has followed.
+    async fn checkpoint_abandoned_timeline(&self, own: &WalPosition, source: &Lineage) -> Result<()> {
+        let timeline = own.lineage.timeline;
+        if source.contains(timeline) || ControlFile::read(&self.pg.site.dir.pgdata())?.timeline == timeline {
+            return Ok(());
+        }
+        // `pg_rewind` reads the WAL since the last common checkpoint.
+        let keep =
+            if self.pg.site.programs.version.major() < 13 { "wal_keep_segments" } else { "wal_keep_size" };
+        self.lifecycle.run_single_user(&[(keep, "1000000")]).await
     }
 
     async fn check_hint_bits(&self, own: WalPosition, source: Lineage, fork: Lsn) -> Result<()> {
