@@ -89,6 +89,15 @@ fn manually_promoted_standby_is_rewound_unless_it_has_committed() {
         assert!(files.into_iter().any(|wal| wal.windows(6).any(|bytes| bytes == b"manual")));
         std::fs::remove_dir_all(saved).unwrap();
         cluster.wait_until("the notice to end", |status| !has_problem(status, "TAN0467")).await;
+
+        fault::kill_node(&cluster.stage, &other);
+        let file = if major < 12 { "pgdata/recovery.conf" } else { "pgdata/standby.signal" };
+        std::fs::remove_file(cluster.stage.plan.node_dir(&other).join(file)).unwrap();
+        wait_until_async(async || pg_ctl(&cluster, &other, "start", "--wait").await, "a start by hand").await;
+        cluster.stage.start(&other).unwrap();
+        let is_named =
+            |s: &api::Status| s.problems.iter().any(|problem| problem.what.contains("without an election"));
+        cluster.wait_until("the second quarantine", is_named).await;
     });
 }
 

@@ -3,7 +3,8 @@
 use fault_matrix::fault;
 use playground::layout::{ClusterOptions, PlannedNode};
 
-use crate::harness::{TestCluster, require_root, run_test};
+use crate::damaged_wal::{has_problem, hold_back};
+use crate::harness::{TestCluster, local_sql, require_root, run_test};
 
 async fn begin(name: &str, ask: impl FnOnce(&mut ClusterOptions)) -> TestCluster {
     let cluster = TestCluster::begin_with(name, |options| {
@@ -40,8 +41,26 @@ fn wal_witness_keeps_writes_available_without_a_standby() {
         cluster.next_term(term).await;
         cluster.wait_until("the witness alone", witness_is_only_sync_standby).await;
         cluster.stage.start(&leader).unwrap();
+        election_waits_if_the_witness_has_damaged_wal(&cluster).await;
         cluster.end().await;
     });
+}
+
+async fn election_waits_if_the_witness_has_damaged_wal(cluster: &TestCluster) {
+    cluster.whole().await;
+    let (primary, standby, term) = (cluster.leader().await, cluster.standby().await, cluster.term().await);
+    // The witness only verifies its last segment.
+    local_sql(cluster, &primary, "SELECT pg_switch_wal()");
+    let held = hold_back(cluster, &primary, &standby);
+    local_sql(cluster, &primary, "SELECT pg_logical_emit_message(true, 'test', 'to be ' || 'damaged')");
+    assert!(fault::wal::damage(&cluster.stage, &witness(cluster), "to be damaged"));
+    fault::kill_node(&cluster.stage, &primary);
+    drop(held);
+    cluster
+        .wait_until("the election to wait", |s| has_problem(s, "TAN0659") && has_problem(s, "TAN0688"))
+        .await;
+    cluster.stage.start(&primary).unwrap();
+    cluster.next_term(term).await;
 }
 
 #[test]

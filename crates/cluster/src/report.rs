@@ -290,6 +290,9 @@ pub struct ServerReport {
     /// The server is down, and nothing was committed on its newest timeline.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub timeline_has_no_commits: bool,
+    /// The server is down, and last ran outside recovery.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub ran_as_primary: bool,
     /// The replay position; equals `end` on a primary.
     pub replay: Lsn,
     /// Replay is paused, by an operator or because of `limits_too_low`.

@@ -26,7 +26,7 @@ pub fn decide(view: &View<'_>) -> Decision {
 type DecisionRule = (&'static str, fn(&View<'_>) -> Option<Decision>);
 
 /// The rules by priority. If none applies, the member follows the primary (`rejoin`).
-const RULES: [DecisionRule; 16] = [
+const RULES: [DecisionRule; 17] = [
     ("unknown", unknown),
     ("outsider", outsider),
     ("contested", contested),
@@ -36,6 +36,7 @@ const RULES: [DecisionRule; 16] = [
     ("follow_source", standby_cluster::follow),
     ("fence", fence),
     ("cut_over", cut_over),
+    ("started_as_primary", rejoin::started_as_primary),
     ("step_down", standby_cluster::step_down),
     ("replace_resigned", replace_resigned),
     ("recruit_and_elect", recruit_and_elect),

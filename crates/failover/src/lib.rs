@@ -55,6 +55,7 @@ pub mod vip;
 
 pub use controller::{Controller, ControllerEvent, Effects, STALL_LIMIT, pace};
 pub use decide::decide;
+pub use election::damage::is_given_up;
 pub use election::switchover::catch_up_limit_ms;
 pub use election::{fencing, suspicion};
 pub use operations::{forecast, incidents, plans, restart, shutdown};

@@ -1,7 +1,8 @@
 //! Tells damaged WAL from its end, by looking for valid records after the first invalid one.
 //!
-//! Nothing valid follows a record that a crash left incomplete. The old contents of a recycled segment never count,
-//! because their pages have other addresses.
+//! Nothing valid follows a record that a crash left incomplete, unless a power failure interrupted a flush whose pages
+//! reached the disk out of order. The old contents of a recycled segment never count, because their pages have other
+//! addresses.
 
 use std::path::Path;
 
@@ -9,7 +10,7 @@ use cluster::{Lineage, Lsn, Timeline};
 
 use crate::control_file::ControlFile;
 use crate::error::WalError;
-use crate::page::{self, u32_at, u64_at};
+use crate::page::{self, WalFormat, u32_at, u64_at};
 use crate::record::{PageSource as _, RECORD_HEADER, RecordReader};
 use crate::scan::{self, ScanStart, WalEnd};
 use crate::segment::SegmentReader;
@@ -37,23 +38,34 @@ pub fn last_record(
 ) -> Result<Option<(Timeline, Lsn)>, WalError> {
     let (pg_wal, control) = (pgdata.join("pg_wal"), ControlFile::read(pgdata)?);
     let form = control.form()?;
+    let mut lineages = scan::candidate_lineages(&pg_wal, &control)?;
+    lineages.retain(|lineage| end.lineage.can_follow(end.end, lineage));
+    let last = last_record_after(&pg_wal, &form, &lineages, end.end.max(searched), search)?;
+    // A WAL receiver may have appended the records since `end` was found.
+    if last.is_some() && scan::scan_end(pgdata, ScanStart::Replayed(end.end))?.end > end.end {
+        return Ok(None);
+    }
+    Ok(last)
+}
+
+/// The timeline and the end of the last valid record beyond the invalid one at `after`, in any of the `lineages`.
+pub(crate) fn last_record_after(
+    pg_wal: &Path,
+    form: &WalFormat,
+    lineages: &[Lineage],
+    after: Lsn,
+    search: Search,
+) -> Result<Option<(Timeline, Lsn)>, WalError> {
     let mut last = None;
-    for lineage in scan::candidate_lineages(&pg_wal, &control)? {
-        if !end.lineage.can_follow(end.end, &lineage) {
-            continue;
-        }
-        let reader = || SegmentReader::new(&pg_wal, &form, &lineage);
-        let mut at = end.end.max(searched);
+    for lineage in lineages {
+        let reader = || SegmentReader::new(pg_wal, form, lineage);
+        let mut at = after;
         // Each iteration advances, so the length of the WAL bounds the loop.
         while let Some(start) = next_record(&mut reader(), at, search)? {
             let Some(found) = scan::scan_to_end(reader(), start, None)? else { break };
             last = last.max(Some((found.timeline, found.end)));
             at = found.end;
         }
-    }
-    // A WAL receiver may have appended the records since `end` was found.
-    if last.is_some() && scan::scan_end(pgdata, ScanStart::Replayed(end.end))?.end > end.end {
-        return Ok(None);
     }
     Ok(last)
 }

@@ -10,11 +10,13 @@ use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use cluster::report::WalDamage;
 use cluster::{Lineage, Lsn, Timeline};
 use os::durable::PRIVATE;
 use os::{RunAs, durable};
 use serde::{Deserialize, Serialize};
 
+use crate::damage::{self, Search};
 use crate::error::{Error, Result};
 use crate::page::WalFormat;
 use crate::position::WalPosition;
@@ -146,6 +148,14 @@ impl WitnessStore {
         segment::sync(&self.dir, &found.files).inspect_err(|_| self.fsync_failed.set(true))?;
         let (last_start, end) = (found.record.start, found.end);
         Ok(Some(WalPosition { lineage: found.lineage, last_start, end, replay: end }))
+    }
+
+    /// The WAL that is stored beyond `end`, the result of [`Self::end`].
+    pub fn damage(&self, end: &WalPosition) -> Result<Option<WalDamage>> {
+        let mut lineages = self.candidate_lineages()?;
+        lineages.retain(|lineage| end.lineage.can_follow(end.end, lineage));
+        let last = damage::last_record_after(&self.dir, &self.form, &lineages, end.end, Search::Near)?;
+        Ok(last.map(|(timeline, reached)| WalDamage { at: end.end, reached, timeline }))
     }
 
     /// The histories that include the timeline of the first stored segment.

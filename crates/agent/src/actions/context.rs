@@ -131,6 +131,16 @@ impl ActionContext {
         self.local.rebuilder.save_diverged_wal(own, &kept, commits).await;
     }
 
+    /// Saves the local WAL that a promotion gives up because it is damaged.
+    pub(crate) async fn save_unreadable_wal(&self) {
+        let commits = if failover::is_given_up(&self.view.state()) {
+            DivergedCommits::MayBeAcknowledged
+        } else {
+            DivergedCommits::Unacknowledged
+        };
+        self.local.rebuilder.save_unreadable_wal(commits).await;
+    }
+
     /// Records durably that this member rejects terms before `term` and follows the primary of `term`. This
     /// must precede streaming.
     pub(crate) fn promise_to_follow(&self, term: Term) -> Result<()> {

@@ -318,6 +318,7 @@ impl ActionContext {
         if self.hooks.has_pre_promote() {
             self.run_pre_promote_hook(term).await?;
         }
+        self.save_unreadable_wal().await;
         let rule_seen = Some((term, *rule_number, rule.clone()));
         let base = self.view.state().election().map_or(Lsn::ZERO, |election| election.base.lsn);
         let params = PromoteParams { timeline: *timeline, rule: rule.clone(), base };

@@ -64,6 +64,7 @@ impl WalWitness {
                     lineage: end.map(|e| e.lineage.clone()).unwrap_or_default(),
                     end: end.map_or(Lsn::ZERO, |e| e.end),
                     replay: end.map_or(Lsn::ZERO, |e| e.end),
+                    wal_damage: end.and_then(|end| store.damage(end).ok()?),
                     ..ServerReport::default()
                 };
                 (server, None)

@@ -90,6 +90,7 @@ pub(crate) fn evidence_of(
 pub(crate) fn required(view: &View<'_>, all: &[Evidence]) -> Result<Position, WaitReason> {
     let (state, term) = (view.state, view.term());
     let readable = wal_trust::needed_now(view, all)?;
+    damage::await_repair(view, all)?;
     let stored = damage::including_unreadable(state, term, all, readable, |member| view.server_of(member));
     let needed = stored.max(damage::binding(state, view.me.acknowledged));
     if needed > readable {

@@ -10,6 +10,7 @@
 //! This check only ever makes an election stricter than `ClusterState::apply` requires.
 
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use cluster::command::Evidence;
 use cluster::lineage::term_of;
@@ -21,6 +22,9 @@ use cluster::{ClusterState, Durability, Lsn, MemberId, Position, SyncRule, Term}
 
 use crate::state::View;
 use crate::verdict::WaitReason;
+
+/// How long an election in which a loss is accepted waits for a repair.
+const REPAIR_PERIOD: Duration = Duration::from_secs(5);
 
 /// On the primary: the position up to which commits can have been acknowledged, if that is the end of a record.
 pub(crate) fn acknowledged_now(view: &View<'_>) -> Option<Position> {
@@ -54,12 +58,17 @@ pub(crate) fn including_unreadable<'a>(
         let damage = server(&e.member)?.wal_damage?;
         Some(Position::new(term_of(damage.timeline, state.own_elections())?, damage.reached))
     };
-    if is_given_up(state) || evidence.iter().all(|e| reached(e).is_none()) || on(Mutant::DamageIsEnd) {
+    if evidence.iter().all(|e| reached(e).is_none()) || on(Mutant::DamageIsEnd) {
         return needed;
     }
+    if is_given_up(state) {
+        return needed.max(best_readable(state, term, evidence));
+    }
     let mut stored = evidence.to_vec();
-    for e in stored.iter_mut().filter(|e| e.position.is_some()) {
-        e.position = e.position.max(reached(e));
+    for e in &mut stored {
+        // An expired lease excuses only the WAL of a primary that does not answer.
+        e.time_fenced = false;
+        e.position = e.position.map(|readable| readable.max(reached(e).unwrap_or(readable)));
     }
     // Intact members may still prove a lower position. Records beyond a page that a power failure left unwritten
     // then require nothing.
@@ -82,15 +91,36 @@ pub(crate) fn check_readable(
     evidence: &[Evidence],
     needed: Position,
 ) -> Result<(), WaitReason> {
-    let valid = evidence.iter().filter(|e| is_valid(state, term, e));
-    let readable = valid.filter_map(|e| e.position).max().unwrap_or_default();
+    let readable = best_readable(state, term, evidence);
     if readable >= needed {
         return Ok(());
     }
     Err(WaitReason::UnreadableWal { needed: needed.lsn, readable: readable.lsn })
 }
 
-fn is_given_up(state: &ClusterState) -> bool {
+/// After an operator has accepted a loss, fails for a short time if a repair could still make more WAL readable.
+pub(crate) fn await_repair(view: &View<'_>, evidence: &[Evidence]) -> Result<(), WaitReason> {
+    if !is_given_up(view.state) || view.now.since(view.timers.phase_since) >= REPAIR_PERIOD {
+        return Ok(());
+    }
+    let readable = best_readable(view.state, view.term(), evidence);
+    let behind = evidence.iter().filter(|e| e.position.is_some_and(|position| position < readable));
+    match behind.filter_map(|e| Some(view.server_of(&e.member)?.wal_damage?.reached)).max() {
+        Some(needed) if needed > readable.lsn => {
+            Err(WaitReason::UnreadableWal { needed, readable: readable.lsn })
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn best_readable(state: &ClusterState, term: Term, evidence: &[Evidence]) -> Position {
+    let valid = evidence.iter().filter(|e| is_valid(state, term, e));
+    valid.filter_map(|e| e.position).max().unwrap_or_default()
+}
+
+/// Whether an operator has accepted a loss in the current election.
+#[must_use]
+pub fn is_given_up(state: &ClusterState) -> bool {
     !state.leadership.written_off.is_empty() || state.leadership.gives_up_damaged_wal
 }
 

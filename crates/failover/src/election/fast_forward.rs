@@ -49,7 +49,10 @@ pub fn fast_forward(view: &View<'_>) -> Option<Action> {
 
 /// Fetches the damaged part of the local WAL from a member that has it. The rest may then be readable again.
 fn repair(view: &View<'_>, all: &[Evidence]) -> Option<Action> {
-    if view.server()?.wal_damage.is_none() || on(Mutant::DamageUnrepaired) {
+    if view.server()?.wal_damage.is_none()
+        || !view.my_member()?.is_data_voter()
+        || on(Mutant::DamageUnrepaired)
+    {
         return None;
     }
     let valid = || all.iter().filter(|e| is_valid(view.state, view.term(), e));

@@ -43,7 +43,8 @@ fn fence_non_primary(view: &View<'_>) -> Option<Action> {
     // Only a stopped server shows whether anything was committed after a manual promotion.
     let is_unexamined = view.server_state() == ServerState::Standby
         && view.manual_promotion().is_some()
-        && view.me.rebuilt != view.term();
+        && view.me.rebuilt != view.term()
+        && view.me.promises.rebuilding.is_none();
     if read_write || is_unexamined || (resigned < elected && !on(Mutant::QuietPast)) {
         return Some(Action::Fence { term: elected.max(resigned) });
     }

@@ -256,6 +256,23 @@ fn after_manual_promotion(
     Some(if is_ambiguous || rewind_attempts_exhausted(view) { RejoinStep::Clone } else { RejoinStep::Rewind })
 }
 
+/// Quarantines a standby that somebody has started without its standby file, unless it is the only copy within reach.
+/// Such a start begins no new timeline, so its WAL would pass for that of the member which was elected.
+pub(crate) fn started_as_primary(view: &View<'_>) -> Option<Decision> {
+    let server = view.server().filter(|server| server.ran_as_primary && server.sysid == view.state.sysid)?;
+    let (me, record) = (view.my_id()?, view.my_member()?);
+    let election =
+        view.state.own_elections().iter().rfind(|election| election.tli == server.lineage.timeline)?;
+    let has_followed = election.leader.node != me.node && view.me.promises.attached >= election.term;
+    let is_candidate = record.state == MemberState::Voter && !record.reinit && !view.i_lead();
+    let is_reachable =
+        |other: &MemberId| *other != me && view.fresh(other, view.timing().suspicion_ms).is_some();
+    if !has_followed || !is_candidate || !view.data_voters().any(|(other, _)| is_reachable(&other)) {
+        return None;
+    }
+    Some(quarantine(view, &me, server, "its server was started as a primary without an election".into()))
+}
+
 /// Whether a rewound server has started, and still cannot follow the primary.
 fn has_rewind_failed(view: &View<'_>, server: &ServerReport) -> bool {
     view.me.rewound

@@ -1,4 +1,4 @@
-//! Saves the WAL that a rewind or re-clone discards.
+//! Saves the WAL that a rewind, re-clone or promotion discards.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -33,6 +33,17 @@ impl Rebuilder {
     pub async fn save_diverged_wal(&self, mut own: WalPosition, kept: &Lineage, commits: DivergedCommits) {
         own.end = self.scanner.damage().map_or(own.end, |damage| damage.reached);
         let Some(fork) = own.lineage.fork_from(kept).filter(|fork| *fork < own.end) else { return };
+        self.save_wal(own, fork, commits).await;
+    }
+
+    /// Saves the WAL beyond any damage, which a promotion gives up.
+    pub async fn save_unreadable_wal(&self, commits: DivergedCommits) {
+        let Some((damage, mut own)) = self.scanner.damage().zip(self.scanner.last_scan()) else { return };
+        own.end = damage.reached;
+        self.save_wal(own, damage.at, commits).await;
+    }
+
+    async fn save_wal(&self, own: WalPosition, fork: Lsn, commits: DivergedCommits) {
         let (pgdata, lost) = (self.pg.site.dir.pgdata(), self.pg.site.dir.lost());
         let saved = off_loop(move || {
             let target = lost.join(format!("timeline-{}", own.lineage.timeline));

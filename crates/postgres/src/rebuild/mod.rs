@@ -153,7 +153,12 @@ impl Rebuilder {
                 break;
             }
         }
-        self.scanner.wal_end().await
+        let end = self.scanner.verified_wal_end().await?;
+        if self.scanner.damage().is_some() {
+            // The data files can hold changes from beyond the damage.
+            return Err(Error::UnsafeRewind("its WAL is damaged"));
+        }
+        Ok(end)
     }
 
     async fn hold_wal(&self, own: WalPosition, switch: Lsn) -> Result<HeldWal> {

@@ -10,8 +10,9 @@ use playground::layout::PlannedNode;
 #[must_use]
 pub fn damage(stage: &LocalCluster, node: &PlannedNode, marker: &str) -> bool {
     let mut is_damaged = false;
-    for entry in fs::read_dir(stage.plan.node_dir(node).join("pgdata/pg_wal")).into_iter().flatten().flatten()
-    {
+    let dir = stage.plan.node_dir(node);
+    let wal = if dir.join("pgdata").exists() { dir.join("pgdata/pg_wal") } else { dir.join("wal") };
+    for entry in fs::read_dir(wal).into_iter().flatten().flatten() {
         let Ok(bytes) = fs::read(entry.path()) else { continue };
         for (offset, _) in
             bytes.windows(marker.len()).enumerate().filter(|(_, text)| *text == marker.as_bytes())

@@ -42,12 +42,17 @@ impl Prober {
             return ProbeResult { server, ..ProbeResult::default() };
         }
         let sysid = control.as_ref().map_or(0, |control| control.sysid);
+        // A base backup has the control file of its source.
+        let is_backup = self.pg.site.dir.pgdata().join("backup_label").exists();
+        let left_recovery =
+            |control: &ControlFile| matches!(control.state, DbState::InProduction | DbState::ShutDown);
+        let ran_as_primary = !is_backup && control.as_ref().is_some_and(left_recovery);
         let stopped = self.stopped_end(control).await;
         // A version mismatch needs an operator: the directory must be neither started nor re-cloned.
         let unfit = self.pg.check_version().err().map(|e| e.to_string());
         let mut probe = failed_probe(ServerState::Down, 0, unfit.clone().unwrap_or_default());
         probe.server.unfit = unfit.is_some();
-        probe.server.sysid = sysid;
+        (probe.server.sysid, probe.server.ran_as_primary) = (sysid, ran_as_primary);
         if let Some(StoppedEnd { position: end, timeline_has_no_commits, .. }) = stopped {
             probe.server.timeline_has_no_commits = timeline_has_no_commits;
             (probe.server.lineage, probe.server.end, probe.server.replay) = (end.lineage, end.end, end.end);
