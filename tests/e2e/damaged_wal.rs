@@ -1,6 +1,7 @@
 //! Damaged WAL never costs an acknowledged commit unless an operator accepts that.
 
 use api::Status;
+use cluster::Lsn;
 use fault_matrix::fault::{self, process};
 use playground::layout::PlannedNode;
 
@@ -54,6 +55,7 @@ fn damaged_wal_is_not_taken_for_the_end_of_the_wal() {
         local_sql(&cluster, &cluster.leader().await, "CREATE TABLE orders (note text)");
         election_waits_for_an_intact_copy(&cluster).await;
         standby_is_repaired_from_the_other(&cluster).await;
+        lost_segment_is_missed_after_a_restart(&cluster).await;
         loss_needs_a_request(&cluster).await;
     });
 }
@@ -90,6 +92,34 @@ async fn standby_is_repaired_from_the_other(cluster: &TestCluster) {
     cluster.next_term(term).await;
     cluster.stage.start(&primary).unwrap();
     expect_rows(cluster, "6").await;
+}
+
+async fn lost_segment_is_missed_after_a_restart(cluster: &TestCluster) {
+    let [primary, one, other] = roles(cluster).await;
+    local_sql(cluster, &primary, "SELECT pg_switch_wal()");
+    let mut end = Lsn::ZERO;
+    while !end.is_record_end() {
+        local_sql(cluster, &primary, "UPDATE orders SET note = 'updated'");
+        end = local_sql(cluster, &primary, "SELECT pg_current_wal_flush_lsn()").parse().unwrap();
+    }
+    let segment = local_sql(cluster, &primary, &format!("SELECT pg_walfile_name('{end}')"));
+    let pg_wal = |node: &PlannedNode| cluster.stage.plan.node_dir(node).join("pgdata/pg_wal");
+    for node in [&one, &other] {
+        let noted = || std::fs::read_to_string(pg_wal(node).join("tanist.reached")).unwrap_or_default();
+        let expected = format!("{} {:016X}", &segment[..8], end.0);
+        wait_until(|| noted() >= expected, "the position to be noted").await;
+    }
+    for node in [&primary, &one, &other] {
+        fault::kill_node(&cluster.stage, node);
+    }
+    for node in [&one, &other] {
+        std::fs::remove_file(pg_wal(node).join(&segment)).unwrap();
+        cluster.stage.start(node).unwrap();
+    }
+    cluster.wait_until("the election to wait", |status| has_problem(status, "TAN0688")).await;
+    cluster.stage.start(&primary).unwrap();
+    expect_rows(cluster, "6").await;
+    assert_eq!(local_sql(cluster, &one, "SELECT DISTINCT note FROM orders"), "updated");
 }
 
 async fn loss_needs_a_request(cluster: &TestCluster) {

@@ -76,9 +76,11 @@ pub fn status_with(
     }
     leftovers::add(&mut status, state, reports);
     let obstacles = failover::forecast::obstacles(failover::forecast::ClusterSnapshot { state, reports });
-    status
-        .problems
-        .extend(obstacles.into_iter().map(|found| problems::problem(&found.code, found.what, &found.advice)));
+    let obstacles =
+        obstacles.into_iter().map(|found| problems::problem(&found.code, found.what, &found.advice));
+    // During an outage they are its cause, and the first problem is the one to act on.
+    let at = if status.writable { status.problems.len() } else { 0 };
+    status.problems.splice(at..at, obstacles);
     // Without a primary every proxy holds its clients, and the cause is listed already.
     if status.writable {
         status.problems.extend(proxies.iter().filter_map(proxy_problem));

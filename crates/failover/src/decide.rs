@@ -5,7 +5,7 @@ use core::time::Duration;
 use cluster::command::{Change, Member, MemberState, Trigger};
 use cluster::mutant::{Mutant, on};
 use cluster::report::ServerState;
-use cluster::state::Phase;
+use cluster::state::{Phase, SALVAGE_LEVEL};
 use cluster::{Action, Durability, Term};
 
 use crate::election::{ballot, fast_forward, fencing, stuck, suspicion, switchover};
@@ -177,7 +177,11 @@ fn recruit_and_elect(view: &View<'_>) -> Option<Decision> {
     if ballot::is_our_turn(view) {
         match ballot::ballot(view) {
             Ok(change) => decision.command = Some(change),
-            Err(waiting) => decision.waiting = Some(waiting),
+            Err(waiting) => {
+                // The election, or the operator's way around it, may need a higher level.
+                decision.command = level::raise(view).filter(|_| view.state.level < SALVAGE_LEVEL);
+                decision.waiting = Some(waiting);
+            }
         }
     }
     Some(decision)

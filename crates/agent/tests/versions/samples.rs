@@ -453,7 +453,6 @@ fn report() -> Report {
         wal_damage: Some(WalDamage { at: replay, reached: end, timeline: Timeline(5) }),
         timeline_has_no_commits: true,
         ran_as_primary: true,
-        restart_lowers_limits: true,
         trouble: Some("none".into()),
         ..ServerReport::default()
     };

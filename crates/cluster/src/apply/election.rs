@@ -13,7 +13,7 @@ use crate::protocol::lineage::TIMELINE_STRIDE;
 use crate::protocol::sync_rule::{ActiveRule, SyncRule};
 use crate::query::recruited::{is_valid, primary_with_unknown_wal_end, recruited, relied_upon};
 use crate::refused::{CommandRefusal, Result};
-use crate::state::ClusterState;
+use crate::state::{ClusterState, SALVAGE_LEVEL};
 use crate::types::{MemberId, Term};
 
 pub(super) fn begin(s: &mut ClusterState, c: &Command, term: Term, trigger: &Trigger) -> Result<()> {
@@ -176,7 +176,11 @@ pub(super) fn check_opening_rule(s: &ClusterState, leader: &MemberId, rule: &Syn
     if s.settings.durability == Durability::Async {
         return bad("durability 'async' does not use synchronous standbys");
     }
-    let usable = |m: &MemberId| s.member(m).is_some_and(|m| m.kind.keeps_wal() && m.state.may_acknowledge());
+    let may_wait_for = |state: &MemberState| {
+        state.may_acknowledge()
+            || (s.level >= SALVAGE_LEVEL && matches!(state, MemberState::Quarantined { .. }))
+    };
+    let usable = |m: &MemberId| s.member(m).is_some_and(|m| m.kind.keeps_wal() && may_wait_for(&m.state));
     if rule.standbys().iter().all(usable) {
         Ok(())
     } else {

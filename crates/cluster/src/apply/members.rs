@@ -16,8 +16,9 @@ use crate::protocol::election::{Election, Phase};
 use crate::protocol::election_state::RebuildMethod;
 use crate::protocol::lineage::{INITDB_TIMELINE, TIMELINE_STRIDE};
 use crate::protocol::sync_rule::{ActiveRule, SyncRule};
+use crate::query::manual_promotion::QUARANTINE_PREFIX;
 use crate::refused::{CommandRefusal, Result};
-use crate::state::{ClusterState, FIRST_LEVEL, TRIM_LEVEL};
+use crate::state::{ClusterState, FIRST_LEVEL, SALVAGE_LEVEL, TRIM_LEVEL};
 use crate::types::{MemberId, NodeId, Position, StoreId, Term, Timeline};
 
 /// The maximum number of members. Removed ones are remembered while there is room.
@@ -241,6 +242,11 @@ pub(super) fn set_state(
         && (early || s.leadership.phase == Phase::Revoking)
         && s.standby().is_none()
     {
+        return Err(CommandRefusal::WrongPhase { term: s.leadership.term, phase: s.leadership.phase });
+    }
+    // The election may need a manually promoted member.
+    let is_manual = matches!(to, MemberState::Quarantined { why } if why.starts_with(QUARANTINE_PREFIX));
+    if is_manual && s.leadership.phase == Phase::Revoking && s.level >= SALVAGE_LEVEL {
         return Err(CommandRefusal::WrongPhase { term: s.leadership.term, phase: s.leadership.phase });
     }
     let m = member_mut(s, &member.node)?;

@@ -203,6 +203,9 @@ impl fmt::Display for Trigger {
                 if !accept_loss.is_empty() {
                     write!(f, ", accepting the loss of commits stored only on {}", names(accept_loss))?;
                 }
+                if to.as_ref().is_some_and(|to| accept_loss.contains(to)) {
+                    f.write_str(" or in damaged WAL")?;
+                }
                 Ok(())
             }
             Self::Stuck { phase, waited_ms } => {

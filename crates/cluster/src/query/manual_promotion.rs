@@ -105,7 +105,7 @@ impl ClusterState {
     /// The timeline onto which a candidate on `parent` is promoted. Repeated manual promotions can overtake `tli_next`.
     #[must_use]
     pub fn timeline_after(&self, parent: &Lineage) -> Timeline {
-        if parent.timeline.0 < self.tli_next || self.manual_promotion(parent).is_none() {
+        if parent.timeline.0.saturating_add(1) < self.tli_next || self.manual_promotion(parent).is_none() {
             return Timeline(self.tli_next);
         }
         Timeline(parent.timeline.0.saturating_add(TIMELINE_STRIDE))

@@ -12,7 +12,7 @@ use cluster::command::{Ballot, Change, Evidence, Kind, Member, MemberState};
 use cluster::mutant::{Mutant, on};
 use cluster::recruited::is_valid;
 use cluster::report::{RecruitReply, ServerReport, ServerState};
-use cluster::state::Phase;
+use cluster::state::{Phase, SALVAGE_LEVEL};
 use cluster::{ClusterState, Durability, ElectionState, Lsn, MemberId, NodeId, Position, SyncRule, Term};
 
 use crate::election::ranking::Candidate;
@@ -306,13 +306,14 @@ pub(crate) fn best<'a, 'b>(
     let rank = |e: &&Evidence| readiness(&e.member).candidate(state, e).rank(state, &e.member);
     // Electing another member would strand commits that clients have seen succeed. They may also be a mistake, so an
     // operator decides.
+    let has_commits = |e: &&Evidence| has_manual_commits(state, e, readiness(&e.member).server);
+    let is_adopted =
+        |e: &Evidence| state.elections.iter().any(|it| it.adopts_parent && Some(it.base) == e.position);
     let newest = allowed().filter_map(|e| e.position).max();
-    let manual = allowed()
-        .filter(|e| e.position == newest && has_manual_commits(state, e, readiness(&e.member).server));
-    match manual.max_by_key(rank) {
-        Some(manual) if leadership.asked => Ok(manual),
+    match allowed().filter(|e| e.position == newest).filter(has_commits).max_by_key(rank) {
+        Some(manual) if leadership.asked || is_adopted(manual) => Ok(manual),
         Some(manual) => Err(WaitReason::ManualCommits(manual.member.node.clone())),
-        None => allowed().max_by_key(rank).ok_or(WaitReason::Candidate),
+        None => allowed().filter(|e| !has_commits(e)).max_by_key(rank).ok_or(WaitReason::Candidate),
     }
 }
 
@@ -397,6 +398,12 @@ fn add_absent_standbys(state: &ClusterState, leader: &MemberId, standbys: &mut B
             m.kind == Kind::Data && being_made && **n != leader.node && m.acknowledges()
         });
         standbys.extend(rebuilding.map(|(n, m)| MemberId::new(n.clone(), m.incarnation)));
+    }
+    if standbys.is_empty() && state.level >= SALVAGE_LEVEL && !state.is_alone(&leader.node) {
+        // Such a member can be re-cloned only from a primary.
+        let quarantined =
+            state.member_ids().filter(|(_, m)| matches!(m.state, MemberState::Quarantined { .. }));
+        standbys.extend(quarantined.filter(|(_, m)| m.acknowledges()).map(|(id, _)| id));
     }
 }
 

@@ -10,7 +10,7 @@ use core::time::Duration;
 use cluster::command::Evidence;
 use cluster::mutant::{Mutant, on};
 use cluster::recruited::is_valid;
-use cluster::{Action, ClusterState, Lineage, MemberId, Position, Term};
+use cluster::{Action, ClusterState, Lineage, Lsn, MemberId, Position, Term, Timeline};
 
 use crate::election::ballot::{
     CandidateReadiness, ELECT_GRACE, awaits_preferred, best, candidate, evidence, fit, is_settled,
@@ -44,32 +44,51 @@ pub fn fast_forward(view: &View<'_>) -> Option<Action> {
     let first = best(view.state, &behind, true, |m| CandidateReadiness::of(view.server_of(m))).ok()?;
     let waited = view.timers.recruited_since.is_some_and(|t| view.now.since(t) >= FIRST_FETCH_TIMEOUT);
     let mine = behind.iter().find(|e| e.member == me).filter(|_| first.member == me || waited)?;
-    fetch(view, mine, holder)
+    let (from, to) = (mine.position?.lsn, holder.position?.lsn);
+    let timeline = supervised_lineage(view.state, holder).timeline;
+    Some(Action::FastForward { term, holder: holder.member.clone(), timeline, from, to })
 }
 
 /// Fetches the damaged part of the local WAL from a member that has it. The rest may then be readable again.
 fn repair(view: &View<'_>, all: &[Evidence]) -> Option<Action> {
-    if view.server()?.wal_damage.is_none()
-        || !view.my_member()?.is_data_voter()
-        || on(Mutant::DamageUnrepaired)
-    {
+    let damage = view.server()?.wal_damage?;
+    if !view.my_member()?.is_data_voter() || on(Mutant::DamageUnrepaired) {
         return None;
     }
     let valid = || all.iter().filter(|e| is_valid(view.state, view.term(), e));
     let mine = valid().find(|e| e.member.node == view.me.node)?;
-    let end = mine.position?;
-    let holders = valid().filter(|e| {
-        view.fresh(&e.member, view.timing().suspicion_ms).is_some()
-            && e.position > Some(end)
-            && mine.lineage.can_follow(end.lsn, &supervised_lineage(view.state, e))
-    });
-    fetch(view, mine, holders.max_by_key(|e| e.position)?)
+    let end = mine.position?.lsn;
+    let shared = |e: &Evidence| {
+        let lineage = supervised_lineage(view.state, e);
+        let mut to = e.position?.lsn;
+        if !lineage.contains(damage.timeline) {
+            // The holder's WAL differs from the damaged WAL after the point where that leaves the readable timeline.
+            let own = mine.lineage.timeline;
+            to = to
+                .min(first_switch(view.state, own, damage.timeline)?)
+                .min(lineage.end_of(own).unwrap_or(to));
+        }
+        let is_useful = to > end && mine.lineage.can_follow(end, &lineage);
+        if is_useful { Some((to, lineage.timeline)) } else { None }
+    };
+    let holders = valid().filter(|e| view.fresh(&e.member, view.timing().suspicion_ms).is_some());
+    let ((to, timeline), holder) =
+        holders.filter_map(|e| Some((shared(e)?, e))).max_by_key(|(shared, _)| *shared)?;
+    Some(Action::FastForward { term: view.term(), holder: holder.member.clone(), timeline, from: end, to })
 }
 
-fn fetch(view: &View<'_>, mine: &Evidence, holder: &Evidence) -> Option<Action> {
-    let (from, to) = (mine.position?.lsn, holder.position?.lsn);
-    let timeline = supervised_lineage(view.state, holder).timeline;
-    Some(Action::FastForward { term: view.term(), holder: holder.member.clone(), timeline, from, to })
+/// The position at which the history of `descendant` leaves the timeline `ancestor`.
+fn first_switch(state: &ClusterState, ancestor: Timeline, mut descendant: Timeline) -> Option<Lsn> {
+    for election in state.own_elections().iter().rev() {
+        if election.tli != descendant {
+            continue;
+        }
+        if election.parent_tli == ancestor {
+            return Some(election.base.lsn);
+        }
+        descendant = election.parent_tli;
+    }
+    None
 }
 
 /// The history of the position in `e`, without the timeline of a manual promotion.

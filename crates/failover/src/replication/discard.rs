@@ -11,7 +11,9 @@ pub fn may_discard_acknowledged(state: &ClusterState, lineage: &Lineage) -> bool
     let Some(term) = term_of(lineage.timeline, elections).filter(|_| lineage.is_legal(elections)) else {
         return true;
     };
-    state.standby().is_some()
+    let is_adopted = elections.iter().any(|election| election.adopts_parent && election.term == term);
+    is_adopted
+        || state.standby().is_some()
         || state.settings.durability == Durability::Async
         || state.last_lossy_term().is_some_and(|lossy| lossy > term)
 }

@@ -233,20 +233,32 @@ fn after_manual_promotion(
     server: &ServerReport,
     leader: &MemberId,
 ) -> Option<RejoinStep> {
-    let manual = view.manual_promotion()?;
+    let manual = view.manual_promotion();
+    // An election may have adopted the promotion, and a later one may have passed this member over after all.
+    let adoption = view.state.own_elections().iter().rfind(|election| {
+        election.adopts_parent
+            && election.leader.node == view.me.node
+            && server.lineage.contains(election.tli)
+    });
+    let at = manual.as_ref().map(|manual| manual.position).or(adoption.map(|election| election.base))?.lsn;
     // After a rebuild, the WAL can end on an adopted timeline until the rest is streamed.
     if view.me.rebuilt == view.term() {
+        return None;
+    }
+    let is_kept = |lineage: &Lineage| adoption.is_some_and(|election| lineage.contains(election.tli));
+    if manual.is_none() && view.leader_lineage().is_none_or(|lineage| is_kept(&lineage)) {
         return None;
     }
     let Some(lineage) = view.leader_lineage().filter(|_| view.leader_is_up()) else {
         return Some(RejoinStep::Wait(WaitReason::Opening(leader.node.clone())));
     };
+    let has_commits = manual.is_none_or(|manual| manual.may_have_commits(server))
+        || (adoption.is_some() && !is_kept(&lineage));
     // The commits of a member that was declared dead have been given up. Its history may come from another store.
     let is_given_up = record.state == MemberState::Clone
         && view.state.last_lossy_term().is_some_and(|term| term > view.me.promises.attached);
-    if manual.may_have_commits(server) && !record.reinit && !is_given_up && !on(Mutant::ManualDiscarded) {
+    if has_commits && !record.reinit && !is_given_up && !on(Mutant::ManualDiscarded) {
         let before = if record.state == MemberState::Voter { "" } else { "before it had caught up, " };
-        let at = manual.position.lsn;
         let why =
             alloc::format!("{before}{QUARANTINE_PREFIX} at {at}, and has commits that the primary lacks");
         return Some(RejoinStep::Quarantine(why));

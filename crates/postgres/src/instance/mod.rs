@@ -2,6 +2,7 @@
 
 mod failure;
 mod frozen;
+mod high_water;
 mod last_seen;
 mod segment_switch;
 mod wal_scan;

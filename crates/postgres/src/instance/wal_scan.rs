@@ -17,6 +17,7 @@ use wal::{ScanStart, WalPosition};
 
 use crate::blocking::off_loop;
 use crate::error::Result;
+use crate::instance::high_water::HighWaterMark;
 use crate::instance::{Frozen, Instance, LastSeen};
 
 /// Timeout for querying the replay position. A catalog lock may block the login, and must not delay an
@@ -32,8 +33,7 @@ pub struct WalScanner {
     /// The primary's flush position at its last probe. After a crash, the WAL scan starts here instead of at
     /// the last checkpoint.
     flushed: Mutex<Option<Lsn>>,
-    /// The newest end of a record that the WAL is known to have had, and its timeline.
-    reached: Mutex<(Timeline, Lsn)>,
+    reached: Arc<HighWaterMark>,
     /// What the last scan could not read.
     damage: Mutex<Option<WalDamage>>,
     /// Counts the calls of `forget_scans`, which invalidate a scan that is under way.
@@ -55,12 +55,13 @@ pub(crate) struct StoppedEnd {
 
 impl WalScanner {
     pub(crate) fn new(pg: Arc<Instance>, last_seen: Arc<LastSeen>) -> Self {
+        let reached = Arc::new(HighWaterMark::new(pg.site.dir.pgdata(), pg.site.run_as));
         Self {
             pg,
             last_seen,
             last: Mutex::default(),
             flushed: Mutex::default(),
-            reached: Mutex::new((Timeline(0), Lsn::ZERO)),
+            reached,
             damage: Mutex::default(),
             generation: AtomicU64::new(0),
             turn: tokio::sync::Mutex::default(),
@@ -84,7 +85,8 @@ impl WalScanner {
         let _turn = self.turn.lock().await;
         let (pgdata, mut from) = (self.pg.site.dir.pgdata(), self.scan_start(replayed));
         let running = self.last_scan().zip(replayed);
-        let (before, generation) = (*self.reached.lock(), self.generation.load(Ordering::Relaxed));
+        let (before, generation) = (self.reached.get(), self.generation.load(Ordering::Relaxed));
+        let reached = self.reached.clone();
         let searched = self.damage().map_or(Lsn::ZERO, |damage| damage.reached);
         let found = off_loop(move || {
             // Replay stops at damage in the part that earlier scans have passed.
@@ -94,6 +96,8 @@ impl WalScanner {
             {
                 from = ScanStart::Replayed(*replayed);
             }
+            let stored =
+                if before.1 == Lsn::ZERO || from == ScanStart::Redo { reached.stored() } else { None };
             let found = wal::scan_end(&pgdata, from).or_else(|_| wal::scan_end(&pgdata, ScanStart::Redo))?;
             // Skip the fsync if the WAL is unchanged, because a running standby without an upstream is scanned at
             // every probe.
@@ -101,7 +105,7 @@ impl WalScanner {
                 found.sync(&pgdata)?;
             }
             let search = if from == ScanStart::Redo { Search::Far } else { Search::Near };
-            let beyond = damage::last_record(&pgdata, &found, searched, search)?;
+            let beyond = damage::last_record(&pgdata, &found, searched, search)?.max(stored);
             let control = ControlFile::read(&pgdata)?;
             let recovers_from = if control.state == DbState::ShutDown { found.end } else { control.redo };
             let replay = replayed.unwrap_or(recovers_from);
@@ -119,7 +123,7 @@ impl WalScanner {
         found
     }
 
-    /// Compares a scan with the records `beyond` its end, and with the position that the WAL had `before` it.
+    /// Compares a scan with what the files show `beyond` its end, and with the position that the WAL had `before` it.
     fn note_scan(&self, scan: &WalPosition, beyond: Option<(Timeline, Lsn)>, before: (Timeline, Lsn)) {
         let readable = (scan.lineage.timeline, scan.end);
         let (timeline, reached) = before.max(beyond.unwrap_or(readable));
@@ -128,13 +132,8 @@ impl WalScanner {
         if std::mem::replace(&mut *self.damage.lock(), damage).is_none() && damage.is_some() {
             tracing::error!("TAN0659: the local WAL is unreadable between {} and {reached}", scan.end);
         }
-        self.raise_reached(timeline, reached);
-        self.raise_reached(scan.lineage.timeline, scan.end);
-    }
-
-    fn raise_reached(&self, timeline: Timeline, lsn: Lsn) {
-        let mut reached = self.reached.lock();
-        *reached = (timeline, lsn).max(*reached);
+        self.reached.raise(timeline, reached);
+        self.reached.raise(scan.lineage.timeline, scan.end);
     }
 
     /// Like `wal_end`, but reads all WAL that recovery reads.
@@ -153,8 +152,8 @@ impl WalScanner {
 
     /// Records the flush position that the server reports, and the position up to which it has applied the WAL.
     pub(crate) fn note_progress(&self, timeline: Timeline, flushed: Lsn, applied: Lsn) {
-        if flushed.is_record_end() {
-            self.raise_reached(timeline, flushed);
+        if flushed.is_record_end() && self.reached.raise(timeline, flushed) {
+            self.reached.store();
         }
         self.damage.lock().take_if(|damage| applied > damage.at);
     }
@@ -181,7 +180,7 @@ impl WalScanner {
         self.generation.fetch_add(1, Ordering::Relaxed);
         *self.last.lock() = None;
         *self.flushed.lock() = None;
-        *self.reached.lock() = (Timeline(0), Lsn::ZERO);
+        self.reached.forget();
         *self.damage.lock() = None;
     }
 

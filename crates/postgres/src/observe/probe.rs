@@ -328,10 +328,10 @@ impl Prober {
         let received: Lsn = read(row, "received").unwrap_or(Lsn::ZERO);
         let received_on = read(row, "received_tli").map(Timeline);
         let timeline = received_on.unwrap_or_else(|| self.parts.last_seen.report().lineage.timeline);
-        self.parts.scanner.note_progress(timeline, received, replay);
+        let receives = is_streaming(text(row, "status"), text(row, "waits"), text(row, "heard"));
+        self.parts.scanner.note_progress(timeline, received, if receives { replay } else { Lsn::ZERO });
         // A standby that receives the same damaged record again and again makes no progress.
-        let streams = is_streaming(text(row, "status"), text(row, "waits"), text(row, "heard"))
-            && self.parts.scanner.damage().is_none();
+        let streams = receives && self.parts.scanner.damage().is_none();
         // Without a stream, only a WAL scan gives the current timeline, because the control file lags behind
         // replay.
         let (lineage, end) = if streams {

@@ -37,5 +37,6 @@ pub fn with_bad_member(scenario: &str, seed: u64) -> String {
         }
     }
     // The timed outages at the end assume that any member can take over.
+    let ending = ending.replacen("maybe resume\n", "maybe raise-level\nmaybe resume\n", 1);
     text + "calm\n" + &ending.replacen("expect rule", &format!("defect {node} none\nexpect rule"), 1)
 }

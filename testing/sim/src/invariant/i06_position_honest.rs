@@ -10,6 +10,11 @@ pub(super) fn check(world: &World, event: &ObservedEvent) -> Option<String> {
     let host = &world.hosts[*at];
     // A member with damaged WAL reports separately how far it reached.
     let position = answer.position.filter(|_| host.server.wal.written.is_none())?;
+    // Nothing after a manual promotion was acknowledged under a rule.
+    if world.seen_by(*at).manual_promotion(&answer.lineage).is_some_and(|manual| manual.position == position)
+    {
+        return None;
+    }
     let name = &host.name;
     if let Some((place, id)) = host.ghost.acked {
         let there = host.server.wal.records.get(place).is_some_and(|r| r.id == id);
@@ -19,9 +24,6 @@ pub(super) fn check(world: &World, event: &ObservedEvent) -> Option<String> {
                 Wal::lsn(place + 1)
             ));
         }
-    }
-    if world.truth.manual_promotion(&answer.lineage).is_some_and(|manual| manual.position == position) {
-        return None;
     }
     let owner = cluster::lineage::term_of(host.server.wal.owner(), &world.truth.elections)?;
     (owner != position.term)

@@ -158,7 +158,8 @@ pub(super) fn has_lost_wal(snapshot: ClusterSnapshot<'_>, report: &Report) -> bo
     let is_behind_itself = acknowledged.is_some_and(|position| {
         let is_own =
             snapshot.state.rules.iter().any(|r| r.term == position.term && r.leader == report.member);
-        is_own && report.promises.resigned >= position.term && server.end < position.lsn
+        let is_behind = expected_evidence(snapshot, report, position.term.next()).position < Some(position);
+        is_own && report.promises.resigned >= position.term && is_behind
     });
     server.wal_damage.is_some() || is_behind_itself
 }

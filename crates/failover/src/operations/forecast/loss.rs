@@ -48,7 +48,7 @@ impl fmt::Display for WalAtRisk {
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self::Of(all) = self else { return f.write_str("no acknowledged commits are lost") };
-        f.write_str("acknowledged commits that exist only on a dead member are lost (")?;
+        f.write_str("acknowledged commits that exist only on a dead member or in damaged WAL are lost (")?;
         for (i, one) in all.iter().enumerate() {
             let comma = if i == 0 { "" } else { "; " };
             write!(f, "{comma}{one}")?;
@@ -83,5 +83,8 @@ pub(super) fn of(
         });
         WalAtRisk { node: node.clone(), known_bytes, heard_ms: snapshot.age(node) }
     };
-    Loss::Of(dead.iter().filter(data).map(had).collect())
+    let damaged =
+        evidence.iter().filter(|e| snapshot.server_of(&e.member).is_some_and(|s| s.wal_damage.is_some()));
+    let losers: BTreeSet<&NodeId> = dead.iter().chain(damaged.map(|e| &e.member.node)).collect();
+    Loss::Of(losers.into_iter().filter(data).map(had).collect())
 }

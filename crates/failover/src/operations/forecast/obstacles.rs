@@ -6,12 +6,12 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use cluster::command::MemberState;
+use cluster::command::{Member, MemberState};
 use cluster::manual_promotion::ManualPromotion;
 use cluster::recruited::is_valid;
 use cluster::report::{Report, ReportedProblem, ServerReport};
 use cluster::state::Phase;
-use cluster::{ClusterState, NodeId};
+use cluster::{ClusterState, MemberId, NodeId};
 
 use super::evidence::{expected_evidence, required_position};
 use super::failover::{FailoverRequest, failover, has_lost_wal};
@@ -73,8 +73,8 @@ fn promoted_manually(
         });
         match other.filter(|_| has_commits) {
             Some(other) => format!(
-                "to keep them, {command}; to continue without them and quarantine {node}, run 'tanist failover \
-                 --to {other}'"
+                "to keep them, {command}; to discard them, run 'tanist failover --to {other}' and then \
+                 'tanist reinit {node}'"
             ),
             None => format!("to make it the primary, {command}"),
         }
@@ -127,7 +127,12 @@ fn unreadable_wal(snapshot: ClusterSnapshot<'_>) -> Option<ReportedProblem> {
         Err(_) => format!("{} cannot find the end of its WAL", answers().find(has_no_position)?.member.node),
         Ok(_) => return None,
     };
-    let mut advice = String::from("bring back a member that has this WAL");
+    let is_absent =
+        |(id, member): (MemberId, &Member)| member.kind.keeps_wal() && snapshot.alive(&id.node).is_none();
+    let mut advice = String::from("no other member has this WAL");
+    if state.member_ids().filter(|(_, member)| member.has_membership()).any(is_absent) {
+        advice = "bring back a member that has this WAL".into();
+    }
     if let Some(command) = working_command(snapshot, None) {
         advice += &format!("; to give up the commits in it, {command}");
     }

@@ -205,7 +205,7 @@ impl World {
         }
         let wal = &mut host.server.wal;
         wal.repair_from(&theirs);
-        if wal.common(&theirs) < theirs.records.len() {
+        if wal.is_prefix_of(&theirs) && wal.end() < theirs.end() {
             wal.records.clone_from(&theirs.records);
             (wal.lineage, wal.written) = (theirs.log_lineage(), None);
         }
