@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn standby_that_is_asynchronous_on_purpose_is_not_waited_for() {
-        let reasons: [fn(&mut Status); 6] = [
+        let reasons: [fn(&mut Status); 5] = [
             |s| s.members[1].tags = [("delay_s".into(), "60".into())].into(),
             |s| s.durability = "async".into(),
             |s| s.members[1].maintenance = true,
