@@ -67,11 +67,12 @@ impl Follower {
         // An aborted promotion may have left `synchronous_standby_names` empty, which a standby must never
         // have.
         let had_rule = self.sync.write_names(&self.pg.site.dir, None)?;
-        // Somebody may have started the standby without the guard.
-        if !needs_credential && !self.pg.is_running().await? {
-            return Ok(());
-        }
-        if needs_credential && !had_rule && self.pg.pid_file_says_ready() && !self.pg.is_receiving() {
+        if !self.pg.is_running().await? {
+            // Somebody may have started a standby without the guard.
+            if !needs_credential {
+                return Ok(());
+            }
+        } else if needs_credential && !had_rule && self.pg.pid_file_says_ready() && !self.pg.is_receiving() {
             // The stream has ended and cannot reconnect. Defer the reload, because it wakes every backend and
             // the election triggers a reload anyway.
             self.pg.reload_within(RELOAD_DELAY);

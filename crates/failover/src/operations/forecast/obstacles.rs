@@ -45,7 +45,7 @@ pub fn obstacles(snapshot: ClusterSnapshot<'_>) -> Vec<ReportedProblem> {
             });
         }
         if member.state == MemberState::Voter
-            && state.election().is_none_or(|election| election.leader != id)
+            && !state.election().is_some_and(|it| it.leader == id && it.adopts_parent && it.opened.is_none())
             && let Some(manual) = state.own_manual_promotion(server, report.promises.attached)
         {
             all.push(promoted_manually(snapshot, &id.node, server, &manual));
@@ -64,7 +64,9 @@ fn promoted_manually(
     let since = if has_commits { "may have committed transactions" } else { "has committed nothing" };
     let what = format!("{node} was promoted manually at {} and {since} since", manual.position.lsn);
     let leader = snapshot.state.leadership.leader.as_ref().and_then(|leader| snapshot.alive(&leader.node));
-    let advice = if leader.is_some() && snapshot.state.leadership.phase != Phase::Revoking {
+    let advice = if leader.is_some_and(|leader| leader.member.node != *node)
+        && snapshot.state.leadership.phase != Phase::Revoking
+    {
         let outcome = if has_commits { "quarantined" } else { "rewound" };
         format!("no action is needed yet: it is {outcome} once the primary runs")
     } else if let Some(command) = working_command(snapshot, Some(node)) {
