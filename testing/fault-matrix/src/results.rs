@@ -198,7 +198,7 @@ mod tests {
         assert!(failed.contains("kill: 2 acknowledged rows lost"));
         add(&path, &line(CellOutcome::Pass, "b")).unwrap();
         let passed = table(&read(&path).unwrap());
-        assert!(passed.contains("1 passed, 0 failed, 16 not applicable, 201 not run"), "{passed}");
+        assert!(passed.contains("1 passed, 0 failed, 16 not applicable, 205 not run"), "{passed}");
         assert_eq!(passed.matches("| walreceiver/kill |").count(), 2, "only on a standby, in each mode");
         assert!(passed.contains("`b`, PostgreSQL 15: 1 ") && !passed.contains("`a`"), "{passed}");
         assert!(passed.contains("| power | all | not run |"));

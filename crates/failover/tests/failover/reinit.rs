@@ -81,15 +81,10 @@ fn forecast_reports_the_effect_of_a_reclone_on_commits() {
     let mut revoking = two.clone();
     revoking.leadership.phase = Phase::Revoking;
     assert_eq!(foreseen(&revoking, &["n2"]), Ok(ReinitImpact::Later));
-    // No standby becomes synchronous while failover is paused.
+    // Another standby becomes synchronous even while failover is paused.
     let mut paused = state(&["n1", "n2", "n3"], &["n2"], Durability::Quorum);
     paused.leadership.paused = true;
-    let refused = foreseen(&paused, &["n2", "n3"]).expect_err("n3 is not let in");
-    assert!(
-        refused.code() == "TAN0625" && refused.advice().contains("tanist resume"),
-        "{}",
-        refused.advice()
-    );
+    assert_eq!(foreseen(&paused, &["n2", "n3"]), Ok(ReinitImpact::Leaves));
     let mut leader = two;
     leader.leadership.leader = Some(id("n2"));
     assert!(

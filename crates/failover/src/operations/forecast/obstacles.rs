@@ -175,7 +175,7 @@ fn working_command(snapshot: ClusterSnapshot<'_>, to: Option<&NodeId>) -> Option
                 let dead =
                     list(members().map(|(node, _)| node).filter(|node| snapshot.alive(node).is_none()));
                 return Some(format!(
-                    "make sure that {dead} stays off, and run 'tanist force-new-store --dead {dead}'"
+                    "bring {dead} back online first, or else keep {dead} powered off and run 'tanist force-new-store --dead {dead}'"
                 ));
             }
             Err(_) => {}
@@ -196,7 +196,7 @@ fn phrase(snapshot: ClusterSnapshot<'_>, request: &FailoverRequest) -> String {
     if absent.is_empty() {
         return format!("run '{command}'");
     }
-    format!("make sure that {absent} stays off, and run '{command}'")
+    format!("keep {absent} powered off and run '{command}'")
 }
 
 fn request(state: &ClusterState, by: &NodeId, to: Option<&NodeId>, lost: &[&NodeId]) -> FailoverRequest {
