@@ -105,13 +105,16 @@ fn manually_promoted_standby_is_rewound_unless_it_has_committed() {
 fn manually_promoted_survivor_becomes_the_primary() {
     run_test(async {
         let cluster = begin("promoted-survivor").await;
-        let [primary, promoted, _] = roles(&cluster).await;
-        expect_notes(&cluster, "a").await;
-        cluster.stage.stop_all();
+        let ([primary, promoted, other], term) = (roles(&cluster).await, cluster.term().await);
+        // The commit leaves no other standby ahead of the one that is promoted.
+        cluster.stage.stop(&other);
+        local_sql(&cluster, &primary, "UPDATE orders SET note = 'a'");
+        fault::kill_node(&cluster.stage, &primary);
         commit_by_hand(&cluster, &promoted, "b").await;
         for node in cluster.stage.plan.data_nodes().filter(|node| node.name != primary.name) {
             cluster.stage.start(node).unwrap();
         }
+        cluster.wait_until("an election", |status| status.term > term).await;
         follow_advice(&cluster, "TAN0669").await;
         assert_eq!(cluster.leader().await.name, promoted.name);
         cluster.stage.start(&primary).unwrap();
