@@ -33,7 +33,7 @@ pub fn by(node: &str, change: Change) -> Command {
     Command { at_ms: 0, by: NodeId::new(node).expect("tests use valid member names"), change }
 }
 
-/// Submits a command and waits up to `TIMEOUT` for its result. Submitting it anew after a timeout would make a
+/// Submits a command and waits up to `TIMEOUT` for its result. Submitting it again after a timeout would make a
 /// second command, which is refused if the first was applied.
 pub async fn settle(store: &Store, command: &Command) -> Result<Arc<ClusterState>, CommandRefusal> {
     let until = Instant::now() + TIMEOUT;

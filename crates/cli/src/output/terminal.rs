@@ -17,7 +17,7 @@ pub fn width() -> usize {
     if std::io::stdout().is_terminal() { size().0 } else { usize::MAX }
 }
 
-/// Whether somebody can answer a prompt.
+/// Whether a user can answer a prompt.
 pub fn is_interactive() -> bool {
     std::io::stdin().is_terminal()
 }

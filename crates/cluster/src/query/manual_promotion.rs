@@ -1,4 +1,4 @@
-//! Recognizes the history of a server that somebody promoted without an election.
+//! Recognizes the history of a server that an operator promoted without an election.
 //!
 //! Up to that promotion, its WAL is the cluster's own, and may hold the only copy of acknowledged commits. The
 //! position of the promotion therefore counts in elections. Commits after it were not supervised.

@@ -268,7 +268,7 @@ fn after_manual_promotion(
     Some(if is_ambiguous || rewind_attempts_exhausted(view) { RejoinStep::Clone } else { RejoinStep::Rewind })
 }
 
-/// Quarantines a standby that somebody has started without its standby file, unless it is the only copy within reach.
+/// Quarantines a standby that was started without its standby file, unless it is the only copy within reach.
 /// Such a start begins no new timeline, so its WAL would pass for that of the member which was elected.
 pub(crate) fn started_as_primary(view: &View<'_>) -> Option<Decision> {
     let server = view.server().filter(|server| server.ran_as_primary && server.sysid == view.state.sysid)?;

@@ -49,7 +49,7 @@ pub struct WalScanner {
 pub(crate) struct StoppedEnd {
     pub(crate) position: WalPosition,
     pub(crate) timeline_has_no_commits: bool,
-    /// It changes if somebody else starts the server.
+    /// It changes if an operator starts the server.
     pub(crate) control: Option<ControlFile>,
 }
 

@@ -68,7 +68,7 @@ impl Follower {
         // have.
         let had_rule = self.sync.write_names(&self.pg.site.dir, None)?;
         if !self.pg.is_running().await? {
-            // Somebody may have started a standby without the guard.
+            // An operator may have started a standby without the guard.
             if !needs_credential {
                 return Ok(());
             }

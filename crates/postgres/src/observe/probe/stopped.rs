@@ -60,7 +60,7 @@ impl Prober {
         probe
     }
 
-    /// Reports a server that somebody else has started, if it accepts writes.
+    /// Reports a server that an operator has started, if it accepts writes.
     fn unsupervised_primary(&self, control: &ControlFile) -> Option<ServerReport> {
         if control.state != DbState::InProduction || !self.pg.pid_file_says_ready() {
             return None;
