@@ -5,11 +5,13 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use cluster::Lsn;
 use drill::server::ConnectTarget;
 use fault_matrix::fault;
+use playground::layout::PlannedNode;
 use tokio::task::JoinSet;
 
-use crate::harness::{TestCluster, require_root, run_test, wait_until};
+use crate::harness::{TestCluster, local_sql, require_root, run_test, wait_until, wait_until_async};
 
 const CPU_CONTROLLER: &str = "/sys/fs/cgroup/cpu";
 const SPIN: &str = "DO $$ BEGIN WHILE clock_timestamp() < now() + '8 s' LOOP END LOOP; END $$";
@@ -43,6 +45,13 @@ impl Drop for CpuLimit {
     }
 }
 
+/// The WAL position of `member` in the last report that `observer` has received from it.
+async fn reported_end(cluster: &TestCluster, observer: &PlannedNode, member: &PlannedNode) -> Option<Lsn> {
+    let urls = vec![format!("http://{}:{}", observer.address, observer.api)];
+    let status = api::Client { urls, ..cluster.stage.client() }.call(api::endpoints::status()).await.ok()?;
+    status.members.iter().find(|row| row.name == member.name.as_str())?.lsn.parse().ok()
+}
+
 #[test]
 fn cpu_throttled_primary_is_reported_without_a_failover() {
     let Some(limit) = CpuLimit::create("cpu-limit", 35_000, 100_000) else { return };
@@ -61,6 +70,12 @@ fn cpu_throttled_primary_is_reported_without_a_failover() {
         let stat = format!("/proc/{}/stat", cluster.stage.pids(&primary).agent.unwrap());
         let nice = || fs::read_to_string(&stat).unwrap().split(' ').nth(18).map(String::from);
         wait_until(|| nice().unwrap() != "-10", "the agent to notice the limit").await;
+        // The other members learn of the limit from a later heartbeat. Until then, they tolerate only a short stall.
+        let noticed = local_sql(&cluster, &primary, "SELECT pg_current_wal_flush_lsn()").parse().unwrap();
+        for standby in cluster.stage.plan.data_nodes().filter(|node| node.name != primary.name) {
+            let has_heard = async || reported_end(&cluster, standby, &primary).await > Some(noticed);
+            wait_until_async(has_heard, "a heartbeat that reports the limit").await;
+        }
         let queries: JoinSet<_> =
             clients.into_iter().map(|c| async move { c.batch_execute(SPIN).await }).collect();
         let overloaded = |status: &api::Status| status.problems.iter().any(|p| p.code == "TAN0511");
