@@ -308,7 +308,8 @@ impl Controller {
             }
             ControllerEvent::State(_) => {}
             ControllerEvent::Report(report) => self.receive_report(now, *report),
-            ControllerEvent::Probed(server, leading) => {
+            ControllerEvent::Probed(mut server, leading) => {
+                self.bound_replay_lag(now, &mut server);
                 self.local.probed(now, self.state.leadership.term, *server, leading.map(|l| *l));
             }
             ControllerEvent::SourceProbed(term, look) if term == self.state.leadership.term => {
@@ -338,6 +339,18 @@ impl Controller {
                 self.resubmit_at = if answer.is_ok() { now } else { now + RESUBMIT };
             }
         }
+    }
+
+    fn bound_replay_lag(&mut self, now: Time, server: &mut ServerReport) {
+        let view = self.view(now, 0);
+        let primary = view.other_leader().and_then(|leader| view.fresh(leader, view.timing().suspicion_ms));
+        if let Some(reported) = primary.and_then(|report| report.leading.as_ref()).map(|leading| leading.end)
+            && server.streaming == Some(view.term())
+        {
+            // A busy primary's report can be older than the WAL that it has sent.
+            self.local.replay_bounds.note_primary(now, reported.max(server.end));
+        }
+        server.replay_lag_ms = self.local.replay_bounds.clamp(now, server.replay, server.replay_lag_ms);
     }
 
     /// Drops the last reports of removed members, each of which would stay listed in every heartbeat.

@@ -8,6 +8,7 @@ mod own_wal;
 mod packet_loss;
 mod progress;
 mod repair;
+mod replay_bounds;
 pub mod retry;
 mod snapshot;
 mod source;

@@ -17,6 +17,7 @@ use crate::state::cutover::CutoverProgress;
 use crate::state::own_wal::OwnWal;
 use crate::state::progress::ProgressEstimate;
 use crate::state::repair::Repair;
+use crate::state::replay_bounds::ReplayBounds;
 use crate::state::retry::{ActionError, ActionFailures, ActionKind, kind_of};
 use crate::state::source::SourceTracking;
 use crate::state::wal_rate::WalRates;
@@ -107,6 +108,7 @@ pub struct LocalState {
     pub progress: Option<Progress>,
     pub estimate: ProgressEstimate,
     pub rates: WalRates,
+    pub replay_bounds: ReplayBounds,
     pub cutover: CutoverProgress,
 }
 
@@ -182,6 +184,7 @@ impl LocalState {
             progress: None,
             estimate: ProgressEstimate::default(),
             rates: WalRates::default(),
+            replay_bounds: ReplayBounds::default(),
             cutover: CutoverProgress::default(),
         }
     }

@@ -31,14 +31,14 @@ impl UpstreamClock {
         }
     }
 
-    /// The age of a commit. Until the standby has streamed it serves no reads, and the age is only displayed, so
-    /// the local clock stands in.
+    /// The age of a commit, at least 1, because a replay lag of 0 means none. Until the standby has streamed it
+    /// serves no reads, and the age is only displayed, so the local clock stands in.
     pub(super) fn age_ms(&self, committed_ms: u64, now: Instant) -> u64 {
         let time = match &self.last {
             Some(last) => Duration::from_millis(last.sent_ms) + last.silent + now.duration_since(last.seen),
             None => SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(),
         };
-        u64::try_from(time.as_millis()).unwrap_or(u64::MAX).saturating_sub(committed_ms)
+        u64::try_from(time.as_millis()).unwrap_or(u64::MAX).saturating_sub(committed_ms).max(1)
     }
 }
 
@@ -58,7 +58,7 @@ mod tests {
             clock.note_message(committed_ms + 40, 3_600_000, at(700));
             assert_eq!(clock.age_ms(committed_ms, at(700)), 750, "the local clock has stepped");
             clock.note_message(committed_ms - 5_000, 0, at(800));
-            assert_eq!(clock.age_ms(committed_ms, at(800)), 0, "the upstream's clock has stepped back");
+            assert_eq!(clock.age_ms(committed_ms, at(800)), 1, "the upstream's clock has stepped back");
         }
     }
 }
