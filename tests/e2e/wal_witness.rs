@@ -49,10 +49,16 @@ fn wal_witness_keeps_writes_available_without_a_standby() {
 async fn election_waits_if_the_witness_has_damaged_wal(cluster: &TestCluster) {
     cluster.whole().await;
     let (primary, standby, term) = (cluster.leader().await, cluster.standby().await, cluster.term().await);
-    // The witness only verifies its last segment.
-    local_sql(cluster, &primary, "SELECT pg_switch_wal()");
     let held = hold_back(cluster, &primary, &standby);
     local_sql(cluster, &primary, "SELECT pg_logical_emit_message(true, 'test', 'to be ' || 'damaged')");
+    // By itself, the witness verifies only its last segment.
+    for _ in 0..2 {
+        local_sql(
+            cluster,
+            &primary,
+            "SELECT pg_switch_wal(), pg_logical_emit_message(true, 'test', 'later')",
+        );
+    }
     assert!(fault::wal::damage(&cluster.stage, &witness(cluster), "to be damaged"));
     fault::kill_node(&cluster.stage, &primary);
     drop(held);

@@ -79,7 +79,6 @@ pub async fn run(
     declared::enroll(&config, &guard, &mut news, &runtime).await?;
     let identity = own_identity(&config)?;
     let secret_store = Arc::new(SecretStore::open(&config)?);
-    let wal = wal_witness(&config, &identity, &secret_store.keyring);
     let local = Arc::new(local_server(&config, guard, &secret_store.keyring)?);
     let guard_tx = keep_deadline(local.clone())?;
     let initdb = bootstrap::prepare(&config, &local, &runtime).await?;
@@ -95,6 +94,7 @@ pub async fn run(
     let context = Arc::new(AgentContext { config, store, local, peers, shared, runtime });
     let AgentContext { config, store, local, peers, shared, runtime } = &*context;
     let dispatcher = dispatcher(context.clone(), identity, secret_store, check_proxy);
+    let wal = dispatcher.witness.clone();
     spawn_sync_tasks(&dispatcher, &events_tx);
     let (known, asked) = ((store.clone(), shared.clone()), dispatcher.clone());
     tokio::spawn(listener::serve_peers(incoming, inbox, known, config.clone(), asked, events_tx.clone()));
@@ -157,6 +157,7 @@ fn dispatcher(
     check_proxy: ProxySettingsCheck,
 ) -> Dispatcher {
     let AgentContext { config, store, local, peers, shared, .. } = &*context;
+    let witness = wal_witness(config, &identity, &secret_store.keyring);
     let secrets = SecretManager {
         secret_store,
         local: local.clone(),
@@ -193,6 +194,7 @@ fn dispatcher(
         certificates: Arc::new(certificates),
         secrets: Arc::new(secrets),
         standby,
+        witness,
         backups,
         check_proxy,
         in_step: Arc::default(),

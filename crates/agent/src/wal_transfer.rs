@@ -19,6 +19,7 @@ use wal::fetch::{CHUNK_BYTES_MAX, StagedWal, WalChunk, WalSource};
 use wal::history;
 
 use crate::base::paths::{pgdata, wal_dir};
+use crate::wal_witness::receiver::WalWitness;
 
 /// Separates a response's JSON from the WAL bytes that follow. Compact JSON never contains a newline.
 const JSON_END: u8 = b'\n';
@@ -32,6 +33,8 @@ enum WalRequest {
     HistoriesFrom(Timeline),
     /// Requests WAL from the history of `timeline`, starting at the given LSN.
     Bytes { timeline: Timeline, at: Lsn, bytes_max: u32 },
+    /// Asks a WAL witness to search its WAL from this position onward for damage. Its report shows the result.
+    Verify(Lsn),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +45,7 @@ enum WalResponse {
         timeline: Timeline,
         at: Lsn,
     },
+    Verified,
     No(String),
 }
 
@@ -57,13 +61,23 @@ pub struct WalRange {
 }
 
 /// Answers a member's request for WAL.
-pub async fn answer(config: Arc<HostConfig>, state: &ClusterState, from: &NodeId, body: &[u8]) -> Bytes {
+pub async fn answer(
+    config: Arc<HostConfig>,
+    witness: Option<&WalWitness>,
+    state: &ClusterState,
+    from: &NodeId,
+    body: &[u8],
+) -> Bytes {
     let may = state.members.get(from).is_some_and(|m| m.is_data_member());
     let request = serde_json::from_slice::<WalRequest>(body);
     let no = |why: String| (WalResponse::No(why), Vec::new());
     let (answer, bytes) = match request {
         _ if !may => no(format!("{from} is not a database member of this cluster")),
         Err(why) => no(why.to_string()),
+        Ok(WalRequest::Verify(from)) if let Some(witness) = witness => match witness.verify(from).await {
+            Ok(()) => (WalResponse::Verified, Vec::new()),
+            Err(why) => no(why.to_string()),
+        },
         Ok(request) => {
             let read = postgres::blocking::off_loop(move || look_up(&wal_source(&config)?, request));
             read.await.unwrap_or_else(|why| no(why.to_string()))
@@ -85,6 +99,7 @@ fn look_up(wal_source: &WalSource, request: WalRequest) -> postgres::Result<(Wal
             let WalChunk { timeline, at, bytes } = wal_source.read(timeline, at, bytes_max)?;
             Ok((WalResponse::Bytes { timeline, at }, bytes))
         }
+        WalRequest::Verify(_) => Ok((WalResponse::No("this member is not a WAL witness".into()), Vec::new())),
     }
 }
 
@@ -118,7 +133,8 @@ pub async fn fetch(
             staged.put_history(timeline, text)?;
         }
     }
-    let mut at = staged.first();
+    let first = staged.first();
+    let mut at = first;
     // The size of a segment is a multiple of that of a chunk, so the next requests are known in advance.
     let mut requested = at;
     while at < range.to {
@@ -136,7 +152,13 @@ pub async fn fetch(
             _ => return Err(unexpected_response()),
         }
     }
-    local.lifecycle.put_in_place(staged, lineage, range.to).await
+    let installed = local.lifecycle.put_in_place(staged, lineage, range.to).await;
+    if installed.is_err() {
+        // Until the holder reports damage, the election keeps relying on its WAL.
+        queue(&mut connection, WalRequest::Verify(first));
+        let _ = receive(&mut connection, holder).await;
+    }
+    installed
 }
 
 fn queue(connection: &mut BulkConnection, request: WalRequest) {

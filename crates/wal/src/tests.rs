@@ -11,6 +11,7 @@ use crate::damage::{Search, next_record};
 use crate::page::{BadPage, LONG_HEADER, SHORT_HEADER, WalFormat};
 use crate::record::{EndReason, PageSource, Record, RecordReader};
 use crate::segment::{Segment, SegmentReader};
+use crate::witness::{WalOrigin, WitnessStore};
 
 const SEGMENT: u64 = 1 << 20;
 const PAGE: u64 = 8192;
@@ -352,4 +353,36 @@ fn only_a_far_search_finds_records_after_lost_segments() {
     assert_eq!(record_after(&log.bytes, whole, Search::Near), None);
     let first = written.into_iter().find(|start| *start > 4 * SEGMENT);
     assert_eq!(record_after(&log.bytes, whole, Search::Far), first);
+}
+
+#[test]
+fn witness_finds_damage_before_its_last_segment_when_it_verifies() {
+    let mut log = TestWalWriter::new(1);
+    let written: Vec<_> = (0..1000).map(|_| log.record(10, 0, 3500)).collect();
+    let (intact, last) = (Lsn(written[99].1), Lsn(written[999].1));
+    let origin = WalOrigin {
+        sysid: SYSID,
+        major: 15,
+        page_bytes: PAGE as u32,
+        segment_bytes: SEGMENT as u32,
+        begin: Lsn(SEGMENT),
+        timeline: 1,
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = WitnessStore::create(&dir.path().join("wal"), os::RunAs::current(), origin).unwrap();
+    let found = |store: &WitnessStore| {
+        let end = store.end().unwrap().unwrap();
+        (end.end, store.damage(&end).unwrap().map(|damage| (damage.at, damage.reached)))
+    };
+    store.write(Timeline(1), origin.begin, &log.bytes).unwrap();
+    store.write(Timeline(1), intact, &[0xFF; 8]).unwrap();
+    store.verify(Lsn(2 * SEGMENT)).unwrap();
+    assert_eq!(found(&store), (last, None), "the damage lies before the range");
+    for _ in 0..2 {
+        store.verify(origin.begin).unwrap();
+        assert_eq!(found(&store), (intact, Some((intact, last))));
+    }
+    store.write(Timeline(1), origin.begin, &log.bytes).unwrap();
+    store.verify(origin.begin).unwrap();
+    assert_eq!(found(&store), (last, None));
 }

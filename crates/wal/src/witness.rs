@@ -62,6 +62,8 @@ pub struct WitnessStore {
     /// Set after a failed fsync. The kernel may have marked unwritten pages as clean, so data that can be
     /// read may not be on disk.
     fsync_failed: Cell<bool>,
+    /// What [`Self::verify`] has found since the last write.
+    found_damage: Option<WalDamage>,
 }
 
 impl WitnessStore {
@@ -70,20 +72,24 @@ impl WitnessStore {
         let Some(text) = durable::read_if_exists(&dir.join(ORIGIN))? else { return Ok(None) };
         let origin: WalOrigin = serde_json::from_slice(&text)
             .map_err(|e| Error::Invalid(format!("file {} is corrupt: {e}", dir.join(ORIGIN).display())))?;
-        let form = origin.form()?;
-        Ok(Some(Self {
+        Self::new(dir, owner, origin).map(Some)
+    }
+
+    fn new(dir: &Path, owner: RunAs, origin: WalOrigin) -> Result<Self> {
+        Ok(Self {
             dir: dir.to_owned(),
             owner,
             origin,
-            form,
+            form: origin.form()?,
             open: None,
             fsync_failed: Cell::new(false),
-        }))
+            found_damage: None,
+        })
     }
 
     /// Replaces the content of `dir` with an empty store.
     pub fn create(dir: &Path, owner: RunAs, origin: WalOrigin) -> Result<Self> {
-        let form = origin.form()?;
+        let store = Self::new(dir, owner, origin)?;
         // Remove the origin file first, so that a crash leaves no partial store that looks valid.
         durable::remove(&dir.join(ORIGIN))?;
         if dir.exists() {
@@ -91,8 +97,6 @@ impl WitnessStore {
         }
         durable::make_dir(dir, 0o700, owner)?;
         durable::sync_dir(dir.parent().unwrap_or(dir))?;
-        let store =
-            Self { dir: dir.to_owned(), owner, origin, form, open: None, fsync_failed: Cell::new(false) };
         store.write_origin().map(|()| store)
     }
 
@@ -135,12 +139,28 @@ impl WitnessStore {
 
     /// Finds the end of WAL and makes it durable; `None` if there is no complete record yet.
     pub fn end(&self) -> Result<Option<WalPosition>> {
+        self.end_after(self.found_damage.map(|damage| damage.at))
+    }
+
+    /// Reads every record from `from` onward. If one is invalid, the WAL ends there until it is written again.
+    pub fn verify(&mut self, from: Lsn) -> Result<()> {
+        let Some(stored) = self.end()?.filter(|stored| from < stored.end) else { return Ok(()) };
+        let at = self.end_after(Some(from))?.map_or(from, |readable| readable.end);
+        if at < stored.end {
+            let found = WalDamage { at, reached: stored.end, timeline: stored.lineage.timeline };
+            self.found_damage = Some(WalDamage { at, ..self.damage(&stored)?.unwrap_or(found) });
+        }
+        Ok(())
+    }
+
+    /// Scans from `start`, or else from the last segment.
+    fn end_after(&self, start: Option<Lsn>) -> Result<Option<WalPosition>> {
         self.check_no_fsync_failure()?;
         let files: BTreeSet<Segment> =
             segment::list(&self.dir, self.form.segment_bytes)?.into_iter().collect();
         let mut best: Option<scan::WalEnd> = None;
         for past in self.candidate_lineages()? {
-            let near = self.last_segment(&past, &files);
+            let near = start.unwrap_or_else(|| self.last_segment(&past, &files));
             let found = scan::end_near(&self.dir, &self.form, &past, self.origin.begin, near)?;
             best = best.into_iter().chain(found).max_by_key(|e| (e.timeline, e.end));
         }
@@ -152,6 +172,9 @@ impl WitnessStore {
 
     /// The WAL that is stored beyond `end`, the result of [`Self::end`].
     pub fn damage(&self, end: &WalPosition) -> Result<Option<WalDamage>> {
+        if self.found_damage.is_some() {
+            return Ok(self.found_damage);
+        }
         let mut lineages = self.candidate_lineages()?;
         lineages.retain(|lineage| end.lineage.can_follow(end.end, lineage));
         let last = damage::last_record_after(&self.dir, &self.form, &lineages, end.end, Search::Near)?;
@@ -183,6 +206,7 @@ impl WitnessStore {
 
     /// Writes `bytes` of `timeline` at `at`; durable only after `sync`.
     pub fn write(&mut self, timeline: Timeline, at: Lsn, bytes: &[u8]) -> Result<()> {
+        self.found_damage = None;
         let (mut at, mut bytes) = (at.0, bytes);
         while !bytes.is_empty() {
             let number = self.form.segment_of(at);

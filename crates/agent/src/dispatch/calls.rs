@@ -23,6 +23,7 @@ use crate::security::certificates::CertificateManager;
 use crate::security::secrets::SecretManager;
 use crate::settings::proxy;
 use crate::standby_cluster::StandbyCluster;
+use crate::wal_witness::receiver::WalWitness;
 
 /// Routes each call to the part of the agent that answers it.
 #[derive(Clone)]
@@ -31,6 +32,7 @@ pub(crate) struct Dispatcher {
     pub certificates: Arc<CertificateManager>,
     pub secrets: Arc<SecretManager>,
     pub standby: StandbyCluster,
+    pub witness: Option<Arc<WalWitness>>,
     pub backups: Arc<BackupService>,
     pub cutovers: Arc<CutoverService>,
     pub check_proxy: proxy::ProxySettingsCheck,

@@ -54,10 +54,14 @@ pub(crate) async fn serve_peers(
             }
             MessageKind::Wal => {
                 let local = dispatcher.context.local.clone();
+                let witness = dispatcher.witness.clone();
                 reply(message.answer, async move {
                     match serde_json::from_slice::<ChunkRequest>(&body) {
                         Ok(request) => request.answer(&local, &shared.state(), &from).await,
-                        Err(_) => wal_transfer::answer(config, &shared.state(), &from, &body).await,
+                        Err(_) => {
+                            wal_transfer::answer(config, witness.as_deref(), &shared.state(), &from, &body)
+                                .await
+                        }
                     }
                 });
             }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use cluster::report::{ServerReport, ServerState};
 use cluster::{Lsn, MemberId};
 use peers::Identity;
+use postgres::blocking::off_loop;
 use postgres::witness::{WalReceiver, WitnessUpstream, init_store};
 use postgres::{Error, Keyring, Result, RunAs};
 use tokio::sync::Mutex;
@@ -138,6 +139,24 @@ impl WalWitness {
                 tracing::warn!(%why, "could not determine the end of WAL");
                 None
             });
+        }
+        Ok(())
+    }
+
+    /// Searches the WAL after `from` for damage, unless the receiver is running.
+    pub async fn verify(&self, from: Lsn) -> Result<()> {
+        let mut wal = self.wal.lock().await;
+        match std::mem::replace(&mut *wal, WalState::Unread) {
+            WalState::Stopped(mut store, end) => {
+                let verified = off_loop(move || {
+                    let verified = store.verify(from).and_then(|()| store.end());
+                    Ok((store, verified))
+                });
+                let (store, verified) = verified.await?;
+                *wal = WalState::Stopped(store, verified.as_ref().map_or(end, Clone::clone));
+                verified?;
+            }
+            other => *wal = other,
         }
         Ok(())
     }

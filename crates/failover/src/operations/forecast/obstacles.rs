@@ -120,7 +120,9 @@ fn unreadable_wal(snapshot: ClusterSnapshot<'_>) -> Option<ReportedProblem> {
         || reachable(snapshot).filter(|r| r.recruited.as_ref().is_some_and(|reply| reply.term == term));
     let evidence: Vec<_> = answers().map(|report| expected_evidence(snapshot, report, term)).collect();
     let has_no_position = |report: &&Report| {
-        state.member(&report.member).is_some_and(|member| member.is_data_voter())
+        state
+            .member(&report.member)
+            .is_some_and(|member| member.kind.keeps_wal() && member.state == MemberState::Voter)
             && report.promises.rebuilding.is_none()
             && report.recruited.as_ref().is_some_and(|reply| reply.position.is_none())
     };
