@@ -239,7 +239,7 @@ fn progress<'a>(view: &View<'a>, member: &MemberId) -> Option<&'a StandbyProgres
 ///
 /// The member's own agent agrees if it reports that it is not streaming. Another agent agrees if it has also
 /// lost contact with the member. While commits are blocked, any agent in contact with the primary counts too,
-/// since that shows that the primary is not isolated.
+/// even its own, since that shows that the primary is not isolated.
 fn agreeing(view: &View<'_>, member: &MemberId, own: Option<&Report>, stalls: bool) -> BTreeSet<NodeId> {
     let mut by = BTreeSet::new();
     let says_so = |r: &Report| {
@@ -250,11 +250,11 @@ fn agreeing(view: &View<'_>, member: &MemberId, own: Option<&Report>, stalls: bo
     }
     for (node, heard) in view.peers {
         let votes = view.state.members.get(node).is_some_and(Member::votes);
-        let other = votes && *node != member.node && *node != view.me.node;
+        let other = votes && *node != view.me.node;
         let recent = view.now.since(heard.at) < view.shrink();
         // If the peer has never heard from the member, use the peer's uptime as the duration of the silence.
         let silent_ms = heard.report.hears.get(&member.node).unwrap_or(&heard.report.up_ms);
-        let lost_contact = *silent_ms >= view.timing().shrink_ms;
+        let lost_contact = *node != member.node && *silent_ms >= view.timing().shrink_ms;
         let hears_us = heard.report.hears.get(&view.me.node);
         let linked = stalls && hears_us.is_some_and(|ms| *ms < view.timing().suspicion_ms);
         if other && recent && (lost_contact || (linked && !on(Mutant::LinkedIsNoWord))) {
