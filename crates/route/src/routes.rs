@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use cluster::command::{Kind, Member, MemberState};
 use cluster::rds::Observers;
-use cluster::report::{LeaderReport, Report, ServerState};
+use cluster::report::{LeaderReport, Report, ServerReport, ServerState};
 use cluster::state::Phase;
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Term};
 use serde::{Deserialize, Serialize};
@@ -256,6 +256,14 @@ pub fn sorts_unlike_primary(report: &Report) -> bool {
     server.state == ServerState::Standby && server.sorts_differently && !is_shared
 }
 
+/// Whether `report` comes from a standby that would refuse readers or give them wrong results.
+#[must_use]
+pub fn is_unfit_for_reads(report: &Report) -> bool {
+    let refuses =
+        |server: &ServerReport| server.state == ServerState::Standby && server.cannot_serve.is_some();
+    report.server.as_ref().is_some_and(refuses) || sorts_unlike_primary(report)
+}
+
 fn member(
     state: &ClusterState,
     node: &NodeId,
@@ -277,8 +285,7 @@ fn member(
     let will_stop =
         state.is_cutting_over() && state.cutover.as_ref().is_some_and(|cutover| cutover.plan.includes(&id));
     let is_outgoing = !leads && (will_stop || server.is_some_and(|s| state.is_superseded(s)));
-    let is_unfit = readable.is_some_and(|s| s.cannot_serve.is_some())
-        || (!leads && fresh.is_some_and(sorts_unlike_primary));
+    let is_unfit = !leads && fresh.is_some_and(is_unfit_for_reads);
     let is_excluded = m.state != MemberState::Voter || m.leaving || m.reinit || m.maintenance;
     RouteMember {
         name: node.clone(),

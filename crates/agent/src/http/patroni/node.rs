@@ -67,7 +67,10 @@ impl LocalNode {
     /// reads continue during an election.
     pub fn is_replica(&self) -> bool {
         let serves = |m: &Member| m.state == MemberState::Voter && !m.leaving && !m.reinit && !m.maintenance;
-        self.snapshot.is_live() && self.state() == ServerState::Standby && self.member().is_some_and(serves)
+        self.snapshot.is_live()
+            && self.state() == ServerState::Standby
+            && self.member().is_some_and(serves)
+            && !self.report.as_ref().is_some_and(api::routes::is_unfit_for_reads)
     }
 
     pub fn streams(&self) -> bool {
@@ -146,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_check_fails_for_witness_maintenance_and_catch_up() {
+    fn replica_check_fails_for_witness_maintenance_catch_up_and_other_collation() {
         let standby = |kind, change: fn(&mut Member)| {
             local_node("n2", |snapshot, report| {
                 let server = ServerReport { state: ServerState::Standby, ..ServerReport::default() };
@@ -163,5 +166,8 @@ mod tests {
         assert!(!standby(Kind::WalWitness, |_| ()).is_replica());
         assert!(!standby(Kind::Data, |m| m.maintenance = true).is_replica());
         assert!(!standby(Kind::Data, |m| m.state = MemberState::Catchup).is_replica());
+        let mut unfit = standby(Kind::Data, |_| ());
+        unfit.report.as_mut().unwrap().server.as_mut().unwrap().sorts_differently = true;
+        assert!(!unfit.is_replica());
     }
 }
