@@ -19,11 +19,33 @@ async fn pg_ctl(cluster: &TestCluster, node: &PlannedNode, verb: &str, wait: &st
     run("pg_ctl", command(&program, &args, RunAs::for_server().unwrap(), &dir)).await.is_ok()
 }
 
+/// PostgreSQL's means of promotion.
+#[derive(Clone, Copy)]
+enum Means {
+    PgCtl,
+    Function,
+    /// Needs the setting `promotion=trigger_file`.
+    TriggerFile,
+}
+
+/// Requests a promotion, with `pg_ctl` if this version lacks the means.
+async fn promote(cluster: &TestCluster, node: &PlannedNode, means: Means) {
+    let major = test_support::pg_major(&pg_bin());
+    match means {
+        Means::Function if major >= 12 => drop(try_local_sql(cluster, node, "SELECT pg_promote(false)")),
+        Means::TriggerFile if major < 16 => {
+            std::fs::write(cluster.stage.plan.node_dir(node).join("pgdata/tanist.promote"), "").unwrap();
+        }
+        _ => assert!(pg_ctl(cluster, node, "promote", "--no-wait").await),
+    }
+}
+
 /// Stops Tanist on `node`, starts and promotes its server, and commits `note`. The server keeps running.
-async fn commit_by_hand(cluster: &TestCluster, node: &PlannedNode, note: &str) {
+async fn commit_by_hand(cluster: &TestCluster, node: &PlannedNode, means: Means, note: &str) {
     fault::kill_node(&cluster.stage, node);
     wait_until_async(async || pg_ctl(cluster, node, "start", "--wait").await, "a start by hand").await;
-    assert!(pg_ctl(cluster, node, "promote", "--wait").await);
+    promote(cluster, node, means).await;
+    wait_until(|| local_sql(cluster, node, "SELECT pg_is_in_recovery()") == "f", "the promotion").await;
     local_sql(
         cluster,
         node,
@@ -52,11 +74,11 @@ fn manually_promoted_standby_is_rewound_unless_it_has_committed() {
         let ([_, one, other], term) = (roles(&cluster).await, cluster.term().await);
         let major = test_support::pg_major(&pg_bin());
         let since = cluster.revision().await;
-        assert!(pg_ctl(&cluster, &one, "promote", "--no-wait").await);
+        promote(&cluster, &one, Means::PgCtl).await;
         assert!(cluster.wait_until_rejoined(&one, since).await.contains(REWIND));
         if major >= 12 {
             let since = cluster.revision().await;
-            let _ = try_local_sql(&cluster, &other, "SELECT pg_promote(false)");
+            promote(&cluster, &other, Means::Function).await;
             cluster.wait_until_rejoined(&other, since).await;
         }
         if major < 16 {
@@ -66,12 +88,12 @@ fn manually_promoted_standby_is_rewound_unless_it_has_committed() {
             };
             wait_until(|| major < 12 || is_set(), "the setting").await;
             let since = cluster.revision().await;
-            std::fs::write(cluster.stage.plan.node_dir(&one).join("pgdata/tanist.promote"), "").unwrap();
+            promote(&cluster, &one, Means::TriggerFile).await;
             cluster.wait_until_rejoined(&one, since).await;
         }
         cluster.whole().await;
 
-        commit_by_hand(&cluster, &one, "manual").await;
+        commit_by_hand(&cluster, &one, Means::TriggerFile, "manual").await;
         cluster.stage.start(&one).unwrap();
         let is_quarantined = |problem: &api::requests::Problem| problem.advice.contains("tanist reinit");
         let status = cluster.wait_until("the quarantine", |s| s.problems.iter().any(is_quarantined)).await;
@@ -110,7 +132,7 @@ fn manually_promoted_survivor_becomes_the_primary() {
         cluster.stage.stop(&other);
         local_sql(&cluster, &primary, "UPDATE orders SET note = 'a'");
         fault::kill_node(&cluster.stage, &primary);
-        commit_by_hand(&cluster, &promoted, "b").await;
+        commit_by_hand(&cluster, &promoted, Means::PgCtl, "b").await;
         for node in cluster.stage.plan.data_nodes().filter(|node| node.name != primary.name) {
             cluster.stage.start(node).unwrap();
         }
@@ -131,7 +153,7 @@ fn manually_promoted_survivor_becomes_the_primary() {
             fault::kill_node(&cluster.stage, node);
         }
         drop(held);
-        assert!(pg_ctl(&cluster, &survivor, "promote", "--no-wait").await);
+        promote(&cluster, &survivor, Means::Function).await;
         cluster.wait_until("the promotion to be reported", |status| has_problem(status, "TAN0669")).await;
         let dead = format!("{},{}", primary.name, ahead.name);
         let force = || try_tanist(&cluster, &["force-new-store", "--dead", &dead, "--yes"]).is_ok();
