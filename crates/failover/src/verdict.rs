@@ -83,7 +83,7 @@ pub enum WaitReason {
     ManualCommits(NodeId),
     #[display("for a member that is eligible for promotion")]
     Candidate,
-    #[display("for {_0} to finish its promotion")]
+    #[display("for {_0} to run as the primary")]
     Opening(NodeId),
     #[display("to retry '{}': {why}", what.name())]
     Retry { what: retry::ActionKind, why: String },

@@ -122,8 +122,7 @@ impl Rebuilder {
             return Ok(());
         }
         // `pg_rewind` reads the WAL since the last common checkpoint.
-        let keep =
-            if self.pg.site.programs.version.major() < 13 { "wal_keep_segments" } else { "wal_keep_size" };
+        let keep = if self.pg.differences().wal_limits { "wal_keep_size" } else { "wal_keep_segments" };
         self.lifecycle.run_single_user(&[(keep, "1000000")]).await
     }
 

@@ -3,7 +3,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use cluster::command::{Ballot, Change, Command, Evidence, Kind, Trigger};
+use cluster::command::{Ballot, Change, Command, Evidence, Kind, MemberState, Trigger};
 use cluster::recruited::is_valid;
 use cluster::report::{Report, ServerReport};
 use cluster::{ClusterState, CommandRefusal, Lsn, MemberId, NodeId, Position, Term};
@@ -181,7 +181,9 @@ pub(super) fn chosen<'a>(
         after.leadership.preferred.as_ref().filter(|n| !fits.iter().any(|e| e.member.node == **n))
     {
         let its = evidence.iter().find(|e| e.member.node == *node);
+        let state = after.members.get(node).map(|member| &member.state);
         let why = match its {
+            _ if matches!(state, Some(MemberState::Quarantined { .. })) => "it is quarantined",
             None => "its agent is unreachable",
             Some(e) if !is_valid(after, after.leadership.term, e) => {
                 "its WAL position cannot currently be trusted"
