@@ -167,14 +167,14 @@ groups:
             old transactions, drop unused replication slots, and run VACUUM there.
 
       - alert: TanistCriticalCheckFails
-        expr: max by (cluster, code) (tanist_problem{code=~"TAN07(54|55|56|60|63|79|81)"})
+        expr: max by (cluster, code) (tanist_problem{code=~"TAN0(22[123]|75[3-9]|76[0-35-8]|77[0-389]|78[13489]|79[0235-8]|86[234])"})
         for: 15m
         labels:
           severity: warning
         annotations:
           summary: "Check {{ $labels.code }} fails in cluster {{ $labels.cluster }}"
           description: >-
-            The next failover or restart could fail or lose commits. Run 'tanist doctor' for the finding and its fix.
+            Clients fail, or the next failover or restart could. Run 'tanist doctor' for the finding and its fix.
 
       - alert: TanistCertificateExpires
         expr: max by (cluster) (tanist_problem{code=~"TAN0776|TAN0855"})

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output};
 
 use api::Status;
+use api::status::Standing;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::sync::SemaphorePermit;
@@ -419,7 +420,8 @@ async fn wipe_the_seeds_beside_a_member(name: &str) -> Hosts {
     hosts.form_and_write().await;
     hosts.start(3, &[]);
     wait_until(|| hosts.holds(3, "TABLE kept"), "a fourth member").await;
-    let is_voter = |status: Status| status.members.iter().any(|m| m.name == "db3" && m.standing == "voter");
+    let is_voter =
+        |status: Status| status.members.iter().any(|m| m.name == "db3" && m.standing == Standing::Voter);
     wait_until(|| hosts.status(3).is_some_and(is_voter), "a fourth voter").await;
     for host in [2, 1, 0] {
         hosts.wipe(host);

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use api::Status;
-use api::requests::{CommandOutcome, Problem};
+use api::requests::CommandOutcome;
+use cluster::Problem;
 use playground::layout::PlannedNode;
 
 use crate::harness::{TestCluster, local_sql, run_test, tanist, try_local_sql, try_tanist};

@@ -71,6 +71,7 @@ mod slow_work;
 mod status;
 mod storage;
 mod strict;
+mod symptoms;
 mod terminal;
 mod timeouts;
 mod tokens;

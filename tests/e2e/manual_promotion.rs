@@ -95,7 +95,7 @@ fn manually_promoted_standby_is_rewound_unless_it_has_committed() {
 
         commit_by_hand(&cluster, &one, Means::TriggerFile, "manual").await;
         cluster.stage.start(&one).unwrap();
-        let is_quarantined = |problem: &api::requests::Problem| problem.advice.contains("tanist reinit");
+        let is_quarantined = |problem: &cluster::Problem| problem.advice.contains("tanist reinit");
         let status = cluster.wait_until("the quarantine", |s| s.problems.iter().any(is_quarantined)).await;
         let problem = status.problems.into_iter().find(is_quarantined).unwrap();
         assert!(problem.what.contains("promoted manually"), "{problem:?}");

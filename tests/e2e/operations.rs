@@ -9,6 +9,7 @@ use api::history::HistoryEntry;
 use api::operations::{MaintenanceBody, OperationList, RestartBody};
 use api::requests::CommandOutcome;
 use api::status::MemberStatus;
+use api::status::{Activity, Role};
 use playground::layout::PlannedNode;
 
 use crate::harness::{
@@ -97,7 +98,8 @@ fn member_in_maintenance_can_stop_without_alerts() {
         tanist(&cluster, &["maintenance", node.name.as_str(), "on"]);
         assert_ne!(cluster.leader().await.name, node.name);
         cluster.stage.stop(&node);
-        let away = cluster.wait_until("its absence", |s| member(s, &node).state == "unreachable").await;
+        let away =
+            cluster.wait_until("its absence", |s| member(s, &node).state == Activity::Unreachable).await;
         assert!(away.writable && away.problems.is_empty(), "{:?}", away.problems);
         // Both remaining members are needed for commits, so neither may enter maintenance.
         let other = cluster.standby().await;
@@ -116,7 +118,7 @@ fn member_in_maintenance_can_stop_without_alerts() {
         cluster
             // An agent that has just started may not list any members yet.
             .wait_until("it to take part again", |s| {
-                s.members.iter().any(|m| m.name == node.name.as_str() && (m.sync || m.role == "leader"))
+                s.members.iter().any(|m| m.name == node.name.as_str() && (m.sync || m.role == Role::Leader))
             })
             .await;
         end_without_client_errors(cluster).await;
@@ -217,7 +219,7 @@ fn tanist_itself_is_upgraded_host_by_host_and_no_client_notices() {
             assert_eq!((now.guard, now.postmaster), (before.guard, before.postmaster), "{}", node.name);
             cluster.writes_flow().await;
         }
-        cluster.wait_until("all to follow", |s| s.members.iter().all(|m| m.state != "stopped")).await;
+        cluster.wait_until("all to follow", |s| s.members.iter().all(|m| m.state != Activity::Stopped)).await;
         assert_eq!(cluster.term().await, term, "unexpected election");
         let raised = format!("level {}", cluster::state::LEVEL + 1);
         while !tanist(&cluster, &["history"]).contains(&raised) {

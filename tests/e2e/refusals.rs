@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use api::Status;
 use api::requests::{CommandOutcome, FailoverBody, SwitchoverBody};
+use api::status::Standing;
 use fault_matrix::fault;
 use playground::layout::PlannedNode;
 
@@ -90,7 +91,7 @@ fn foreign_database_is_quarantined_until_it_is_recloned() {
         another_database(&cluster, &pgdata);
         cluster.stage.start(&standby).unwrap();
         let quarantined = |s: &Status| {
-            s.members.iter().any(|m| m.name == standby.name.as_str() && m.standing == "quarantined")
+            s.members.iter().any(|m| m.name == standby.name.as_str() && m.standing == Standing::Quarantined)
         };
         cluster.wait_until("the quarantine", quarantined).await;
         cluster.writes_flow().await;

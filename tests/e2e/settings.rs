@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use api::settings::SettingsDocument;
+use api::status::Activity;
 use playground::layout::PlannedNode;
 use serde_json::{Value, json};
 
@@ -163,8 +164,9 @@ fn standby_that_missed_the_restart_gets_the_lower_limit_by_itself() {
 
         let absent = cluster.standby().await;
         cluster.stage.stop(&absent);
-        let is_away =
-            |m: &api::status::MemberStatus| m.name == absent.name.as_str() && m.state == "unreachable";
+        let is_away = |m: &api::status::MemberStatus| {
+            m.name == absent.name.as_str() && m.state == Activity::Unreachable
+        };
         cluster.wait_until("its absence", |s| s.members.iter().any(is_away)).await;
         tanist(&cluster, &["restart", "--yes"]);
         cluster.stage.start(&absent).unwrap();

@@ -1,5 +1,6 @@
 //! What status and history report on every agent.
 
+use api::status::Role;
 use api::{Client, Status};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -39,7 +40,8 @@ fn frozen_walreceiver_is_reported_by_every_agent_and_in_the_history() {
         let receiver = wal_receiver(&cluster, &standby);
         kill(receiver, Signal::SIGSTOP).unwrap();
         let no_wal = format!("{} receives no WAL", standby.name);
-        let unknown = |s: &Status| s.members.iter().any(|m| m.role == "standby" && m.replay_lag_ms.is_none());
+        let unknown =
+            |s: &Status| s.members.iter().any(|m| m.role == Role::Standby && m.replay_lag_ms.is_none());
         let stalled = |s: &Status| !s.writable && has_problem(s, &no_wal) && unknown(s);
         wait_until_every_agent(&cluster, "the stalled stream", stalled).await;
         wait_until_recorded(&cluster, "outage: commits need").await;

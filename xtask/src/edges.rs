@@ -12,13 +12,14 @@ pub const EDGES: &[(&str, &[&str])] = &[
     ("consensus", &[]),
     ("wire", &[]),
     ("route", &["wire", "cluster"]),
+    ("documents", &["route", "cluster"]),
+    ("assess", &["documents", "failover", "route", "cluster"]),
     // I/O.
     ("text-file", &[]),
     ("os", &[]),
     ("http-client", &[]),
     ("host-config", &["text-file", "cluster", "reference-page"]),
-    ("api", &["http-client", "host-config", "peers", "failover", "route", "os", "text-file", "cluster", "reference-page"]),
-    ("assess", &["api", "failover", "cluster"]),
+    ("api", &["documents", "http-client", "host-config", "peers", "failover", "route", "os", "text-file", "cluster", "reference-page"]),
     ("peers", &["os", "text-file", "cluster"]),
     ("guard", &["test-support", "os"]),
     ("wal", &["os", "cluster"]),
@@ -38,7 +39,7 @@ pub const EDGES: &[(&str, &[&str])] = &[
         "integrations", "api", "host-config", "failover", "route", "checker", "consensus", "wire", "text-file",
         "backup", "cluster", "reference-page"]),
     // Development only.
-    ("sim", &["failover", "route", "wire", "consensus", "checker", "cluster"]),
+    ("sim", &["assess", "failover", "route", "wire", "consensus", "checker", "cluster"]),
     ("model", &["cluster"]),
     ("fuzz", &["proxy", "wal", "route", "wire", "cluster"]),
     // The AWS fake shares no code with the client, so that a common bug cannot go unnoticed.

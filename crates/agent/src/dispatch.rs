@@ -2,6 +2,8 @@
 
 pub(crate) mod calls;
 pub(crate) mod clients;
+pub(crate) mod diagnostics;
+pub(crate) mod examination;
 pub(crate) mod fan_out;
 mod hba;
 pub(crate) mod listener;

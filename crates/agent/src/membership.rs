@@ -11,4 +11,5 @@ pub(crate) mod open_store;
 pub(crate) mod other_store;
 pub(crate) mod removal;
 pub(crate) mod retired_store;
+pub(crate) mod start_error;
 pub(crate) mod startup;

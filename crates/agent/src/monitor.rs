@@ -8,3 +8,4 @@ pub(crate) mod primary_probe;
 pub(crate) mod probes;
 pub(crate) mod rds_observer;
 pub(crate) mod stamp;
+pub(crate) mod store_watch;

@@ -41,6 +41,10 @@ pub enum PeerCall {
     Stopping,
     /// Forwards the statuses of proxies that cannot serve their clients.
     TroubledProxies(Vec<ProxyStatus>),
+    /// Says why the caller's agent cannot start.
+    CannotStart(String),
+    /// Returns the receiver's `api::diagnostics::Diagnostics`.
+    Diagnostics,
     /// Returns the receiver's certificate details and trusted CAs, as an
     /// `api::certificates::HostCertificate`.
     Certificate,

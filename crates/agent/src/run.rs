@@ -26,6 +26,7 @@ use crate::actions::routing;
 use crate::base::clock::{self, SUBMIT_LIMIT};
 use crate::base::heartbeat;
 use crate::base::timer::Timer;
+use crate::monitor::store_watch::StoreWatch;
 
 /// The primary's server is probed directly once its last heartbeat is this old.
 pub const HEARTBEAT_LATE_AFTER: Duration = Duration::from_millis(180);
@@ -74,6 +75,7 @@ pub struct Agent {
     published_at: Time,
     primary_probed_at: Time,
     local_probed_at: Time,
+    store_watch: StoreWatch,
 }
 
 impl Agent {
@@ -91,6 +93,7 @@ impl Agent {
             published_at: Time::default(),
             primary_probed_at: Time::default(),
             local_probed_at: Time::default(),
+            store_watch: StoreWatch::default(),
         }
     }
 
@@ -293,8 +296,15 @@ impl Agent {
         if now.since(self.published_at) >= SNAPSHOT_EVERY {
             self.published_at = now;
             let (state, etcd) = (self.context.view.state(), self.etcd());
-            let voters = self.context.store.health().voters;
-            self.context.shared.update(&self.controller, state, self.last_report.clone(), etcd, voters);
+            let health = self.context.store.health();
+            self.store_watch.observe(&health, now);
+            self.context.shared.update(
+                &self.controller,
+                state,
+                self.last_report.clone(),
+                etcd,
+                health.voters,
+            );
             self.context.routing.publish();
         }
     }
@@ -327,6 +337,8 @@ impl Agent {
             report.rds = self.context.shared.observed().map(|(observation, _)| Box::new(observation));
             report.checkup.clone_from(&self.context.shared.checkup.lock());
             report.notified.clone_from(&self.context.shared.notified.lock());
+            report.outage.clone_from(&self.context.shared.outage.lock());
+            report.store_error.clone_from(&self.store_watch.error);
             report.jobs = self.context.shared.jobs.report(&self.context.shared.state());
             report.cpu_limited = self.context.shared.cpu_limited.load(Ordering::Relaxed);
             heartbeat::send(&self.context.peers, &mut report, &self.context.shared.snapshot());

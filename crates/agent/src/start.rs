@@ -33,10 +33,10 @@ use crate::base::random::random_number;
 use crate::base::snapshot::SharedSnapshot;
 use crate::cutovers::{self, service::CutoverService};
 use crate::dispatch::calls::Dispatcher;
-use crate::dispatch::{listener, relay};
+use crate::dispatch::{examination, listener, relay};
 use crate::membership::follow::follow_members;
 use crate::membership::startup::{leave_cluster, open_or_join};
-use crate::membership::{admit, bootstrap, first_commit, removal};
+use crate::membership::{admit, bootstrap, first_commit, removal, start_error};
 use crate::monitor::disk_watch::DiskWatch;
 use crate::monitor::{checkup, overrides, primary_probe, probes, rds_observer, stamp};
 use crate::rotations::coordinator;
@@ -70,6 +70,18 @@ fn keep_deadline(local: Arc<LocalServer>) -> Result<watch::Sender<Option<Time>>,
 /// Runs this host's agent until it is killed. Work that may block on a disk or a server runs on `runtime`, so
 /// that it delays no heartbeat.
 pub async fn run(
+    config: HostConfig,
+    runtime: Handle,
+    check_proxy: ProxySettingsCheck,
+) -> Result<(), StartError> {
+    let ended = serve(config.clone(), runtime, check_proxy).await;
+    if let Err(why) = &ended {
+        start_error::announce(&config, why).await;
+    }
+    ended
+}
+
+async fn serve(
     config: HostConfig,
     runtime: Handle,
     check_proxy: ProxySettingsCheck,
@@ -208,6 +220,7 @@ fn spawn_sync_tasks(dispatcher: &Dispatcher, events: &mpsc::UnboundedSender<Cont
     runtime.spawn(dispatcher.certificates.clone().keep());
     runtime.spawn(dispatcher.secrets.clone().keep());
     runtime.spawn(coordinator::run(dispatcher.clone()));
+    runtime.spawn(examination::run(dispatcher.clone()));
     runtime.spawn(dispatcher.standby.clone().watch(store.clone(), events.clone()));
     stamp::watch(config, local, (store, shared), events, runtime);
     if config.kind == Kind::Data {
@@ -254,8 +267,8 @@ fn watch_server(
     (events, probe_local): (&mpsc::UnboundedSender<ControllerEvent>, &Arc<Notify>),
     runtime: &Handle,
 ) -> Arc<DiskWatch> {
-    runtime.spawn(checkup::run(config.clone(), local.clone(), shared.clone()));
     let disk = DiskWatch::begin(config, local.clone(), view.clone(), shared.clone());
+    runtime.spawn(checkup::run(config.clone(), local.clone(), shared.clone(), disk.clone()));
     if config.kind != Kind::Data {
         return disk;
     }

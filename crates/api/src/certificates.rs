@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+pub use documents::expiry::FileExpiry;
 use peers::{Contents, Expiry};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -38,43 +39,18 @@ pub struct TrustedCa {
     pub signs: bool,
 }
 
-/// When a configured certificate or revocation list expires.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct FileExpiry {
-    /// The setting that names the file, such as `api.cert`.
-    pub setting: String,
-    /// Expiry time in Unix milliseconds.
-    pub ends_ms: u64,
-    /// The time from which the expiry is reported as a problem.
-    pub warn_from_ms: u64,
+/// Reads the expiry of the file of each setting that is set. Unusable files are skipped.
+#[must_use]
+pub fn read_expiries(files: &[(&str, Option<&PathBuf>, Contents)]) -> Vec<FileExpiry> {
+    let read = |&(setting, path, contents): &(&str, Option<&PathBuf>, Contents)| {
+        Some(file_expiry(setting, Expiry::of_file(path?, contents)?))
+    };
+    files.iter().filter_map(read).collect()
 }
 
-impl FileExpiry {
-    /// Reads the file of each setting that is set. Unusable files are skipped.
-    #[must_use]
-    pub fn read_all(files: &[(&str, Option<&PathBuf>, Contents)]) -> Vec<Self> {
-        let read = |&(setting, path, contents): &(&str, Option<&PathBuf>, Contents)| {
-            Some(Self::new(setting, Expiry::of_file(path?, contents)?))
-        };
-        files.iter().filter_map(read).collect()
-    }
-
-    #[must_use]
-    pub fn new(setting: &str, Expiry { ends_ms, warn_from_ms }: Expiry) -> Self {
-        Self { setting: setting.into(), ends_ms, warn_from_ms }
-    }
-
-    /// A phrase such as "the file in api.cert expires in 9 d", once that is to be reported.
-    #[must_use]
-    pub fn warning(&self, now_ms: u64) -> Option<String> {
-        if now_ms < self.warn_from_ms {
-            return None;
-        }
-        Some(match self.ends_ms.saturating_sub(now_ms) {
-            0 => format!("the file in {} has expired", self.setting),
-            left => format!("the file in {} expires in {}", self.setting, crate::units::span(left)),
-        })
-    }
+#[must_use]
+pub fn file_expiry(setting: &str, Expiry { ends_ms, warn_from_ms }: Expiry) -> FileExpiry {
+    FileExpiry { setting: setting.into(), ends_ms, warn_from_ms }
 }
 
 /// A request to rotate certificates.

@@ -15,8 +15,8 @@ use tokio::time::timeout;
 
 use crate::endpoints::{self, Call, Endpoint};
 use crate::history::HistoryEntry;
-use crate::requests::Problem;
 use crate::status::Status;
+use cluster::Problem;
 use connect::{AgentAddress, ConnectError};
 pub use connect::{TlsTrust, is_loopback};
 pub use webhook::Webhook;
@@ -65,7 +65,7 @@ pub enum ClientError {
     )]
     Tls { url: String, why: String },
     #[error("{}: {}. {}", .0.code, .0.what, .0.advice)]
-    Refused(Problem),
+    Refused(Box<Problem>),
     #[error("TAN0004: invalid response from the agent at {url}: {why}")]
     InvalidResponse { url: String, why: String },
 }
@@ -275,11 +275,8 @@ impl Client {
 
 fn read<T: DeserializeOwned>(url: &str, status: u16, body: &[u8]) -> Result<T, ClientError> {
     if status >= 400 {
-        let fallback = || Problem {
-            code: "TAN0004".into(),
-            what: format!("the agent returned HTTP status {status}"),
-            advice: "See the agent's log".into(),
-        };
+        let what = format!("the agent returned HTTP status {status}");
+        let fallback = || Box::new(Problem::new("TAN0004", what, "See the agent's log"));
         return Err(ClientError::Refused(serde_json::from_slice(body).unwrap_or_else(|_| fallback())));
     }
     let nonsense =

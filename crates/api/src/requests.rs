@@ -171,15 +171,3 @@ pub struct CommandOutcome {
 pub(crate) fn assume_changed() -> bool {
     true
 }
-
-/// An error response.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Problem {
-    /// The error code.
-    pub code: String,
-    /// The error message.
-    pub what: String,
-    /// The suggested fix.
-    #[serde(rename = "do")]
-    pub advice: String,
-}

@@ -1,4 +1,4 @@
-//! The link, requests and status of a standby cluster in `/v1`.
+//! The link and the requests of a standby cluster in `/v1`.
 
 use cluster::Settings;
 use cluster::standby_cluster::Source;
@@ -79,17 +79,4 @@ pub struct PromoteBody {
     pub force: bool,
     /// Report what would happen without changing anything.
     pub dry_run: bool,
-}
-
-/// The status of the source cluster that a standby cluster follows.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct SourceStatus {
-    /// Name of the source cluster.
-    pub cluster: String,
-    /// `writable`, `demoted`, `leaderless`, `unreachable` or `not asked yet`.
-    pub state: String,
-    /// Address at which the source cluster responded.
-    pub address: Option<String>,
-    /// Whether promotion of this standby cluster has been requested.
-    pub promoting: bool,
 }

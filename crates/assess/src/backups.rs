@@ -1,18 +1,15 @@
 //! The backup summary and problems of `status`. None of these problems affects availability or blocks an
 //! operation.
 
-use std::collections::BTreeMap;
-
-use api::requests::Problem;
-use api::routes::REPORT_AGE_MS_MAX;
-use api::status::{BackupSummary, Status};
-use api::units::{bytes, span};
+use cluster::Problem;
 use cluster::backup::Job;
 use cluster::report::{ArchiveReport, Report};
 use cluster::{ClusterState, NodeId};
+use documents::status::{BackupSummary, Status};
+use documents::units::{bytes, span};
 use itertools::Itertools;
 
-use super::problems::problem;
+use crate::observed::Observed;
 
 /// The minimum grace period before a backup or restore test is overdue. Normally it is half the job's
 /// interval.
@@ -24,19 +21,13 @@ const PENDING_BYTES_MAX: u64 = 1 << 30;
 const STALLED_BYTES_MAX: u64 = 64 << 20;
 const STALL_MS_MAX: u64 = 300_000;
 
-/// Adds the backup summary and problems as of `now_ms`, in Unix milliseconds, if the cluster takes backups.
-pub fn add_backups(
-    status: &mut Status,
-    state: &ClusterState,
-    reports: &BTreeMap<NodeId, (Report, u64)>,
-    now_ms: u64,
-) {
+/// Adds the backup summary, if the cluster takes backups.
+pub(crate) fn describe(status: &mut Status, observed: &Observed<'_>) {
+    let state = observed.state;
     if !state.settings.backup.is_enabled() || state.follows.is_some() {
         return;
     }
-    let fresh = || reports.values().filter(|(_, age)| *age < REPORT_AGE_MS_MAX).map(|(report, _)| report);
-    let primary = fresh().find(|report| status.leader.as_deref() == Some(report.member.node.as_str()));
-    let archive = primary.and_then(|report| report.leading.as_ref()?.archiving.as_deref());
+    let archive = archive_report(observed);
     let (backup, test) =
         (state.backups.backup.last_success.as_ref(), state.backups.verify.last_success.as_ref());
     status.backups = Some(BackupSummary {
@@ -50,30 +41,48 @@ pub fn add_backups(
         restore_duration_ms: test.and_then(|success| success.details.as_ref()?.restore_ms),
         awaits_upgrade_backup: awaits_upgrade_backup(state),
     });
-    let waiting = fresh().filter(|report| needs_restart(report)).map(|report| &report.member.node).join(", ");
-    let is_blocked = archive.is_none() && primary.is_some_and(needs_restart);
-    if !waiting.is_empty() {
-        let effect = if is_blocked { "backups cannot begin" } else { "a failover can stop WAL archiving" };
-        let what = format!("{effect} until PostgreSQL is restarted on {waiting}");
-        status.problems.push(problem("TAN1070", what, "run 'tanist restart' to apply archive_mode"));
-    }
-    if is_blocked {
-        return;
-    }
-    if let Some(primary) = primary.filter(|_| status.has_open_primary()) {
-        status.problems.extend(archiving(state, &primary.member.node, archive, now_ms));
-    }
     if awaits_upgrade_backup(state) {
         status.remaining_work.push(
             "Wait for the running backup. Commits since the upgrade cannot be restored without it.".into(),
         );
-    } else {
-        status.problems.extend(state.backups.broken_chain.as_deref().map(broken_chain));
+    }
+}
+
+pub(crate) fn problems(observed: &Observed<'_>, status: &Status) -> Vec<Problem> {
+    let Observed { state, now_ms, .. } = *observed;
+    let mut all = Vec::new();
+    if status.backups.is_none() {
+        return all;
+    }
+    let archive = archive_report(observed);
+    let waiting =
+        observed.all_fresh().filter(|report| needs_restart(report)).map(|r| &r.member.node).join(", ");
+    let is_blocked = archive.is_none() && observed.primary().is_some_and(needs_restart);
+    if !waiting.is_empty() {
+        let effect = if is_blocked { "backups cannot begin" } else { "a failover can stop WAL archiving" };
+        let what = format!("{effect} until PostgreSQL is restarted on {waiting}");
+        all.push(Problem::new("TAN1070", what, "run 'tanist restart' to apply archive_mode").warning());
+    }
+    if is_blocked {
+        return all;
+    }
+    if let Some(primary) = observed.primary().filter(|_| status.has_open_primary()) {
+        all.extend(archiving(state, &primary.member.node, archive, now_ms));
+    }
+    if !awaits_upgrade_backup(state) {
+        all.extend(state.backups.broken_chain.as_deref().map(broken_chain));
     }
     for job in [Job::Backup, Job::Verify] {
-        status.problems.extend(failed(state, job).or_else(|| overdue(state, job, now_ms)));
-        status.problems.extend(findings(state, job));
+        all.extend(failed(state, job).or_else(|| overdue(state, job, now_ms)));
+        all.extend(
+            findings(state, job).map(|problem| problem.about("job", job.to_string().replace(' ', "-"))),
+        );
     }
+    all.into_iter().map(Problem::warning).collect()
+}
+
+fn archive_report<'a>(observed: &Observed<'a>) -> Option<&'a ArchiveReport> {
+    observed.primary()?.leading.as_ref()?.archiving.as_deref()
 }
 
 /// Whether the backup that a major upgrade has requested is still running, and has not failed.
@@ -89,11 +98,12 @@ fn awaits_upgrade_backup(state: &ClusterState) -> bool {
 /// The problem for a repository whose newest WAL cannot be restored for the reason `why`.
 #[must_use]
 pub fn broken_chain(why: &str) -> Problem {
-    problem(
+    Problem::new(
         "TAN1075",
         format!("the backup chain is broken: {why}"),
         "run 'tanist backup now --full'; 'tanist backup list' shows what can still be restored",
     )
+    .warning()
 }
 
 fn needs_restart(report: &Report) -> bool {
@@ -114,7 +124,7 @@ fn archiving(
     let Some(archive) = archive else {
         let what = format!("{primary} does not archive WAL to the backup repository");
         let advice = "read its agent's log, and check that nothing overrides archive_mode or archive_command";
-        return is_quiet.then(|| problem("TAN1076", what, advice));
+        return is_quiet.then(|| Problem::new("TAN1076", what, advice));
     };
     let (fault, advice) = if archive.failing && archive.pending_bytes > 0 {
         ("is failing", "fix the error in its PostgreSQL log before its disk fills")
@@ -127,7 +137,7 @@ fn archiving(
     };
     let what =
         format!("WAL archiving on {primary} {fault}, and {} of WAL is waiting", bytes(archive.pending_bytes));
-    Some(problem("TAN1076", what, advice))
+    Some(Problem::new("TAN1076", what, advice))
 }
 
 fn failed(state: &ClusterState, job: Job) -> Option<Problem> {
@@ -141,7 +151,7 @@ fn failed(state: &ClusterState, job: Job) -> Option<Problem> {
         Job::Backup => ("TAN1071", "fix that error, then run 'tanist backup now'"),
         Job::Verify => ("TAN1073", "fix that error, then run 'tanist backup verify'"),
     };
-    Some(problem(code, format!("the last {job} failed on {} ({})", failure.runner, failure.why), advice))
+    Some(Problem::new(code, format!("the last {job} failed on {} ({})", failure.runner, failure.why), advice))
 }
 
 /// Reports damage or warnings from the last successful run of `job`.
@@ -150,9 +160,9 @@ fn findings(state: &ClusterState, job: Job) -> Option<Problem> {
     let warnings = (!details.warnings.is_empty()).then(|| format!(" ({})", details.warnings.join("; ")));
     let Some(damage) = &details.damage else {
         let advice = format!("remove their cause; the next {job} without warnings clears this");
-        return Some(problem("TAN1079", format!("the last {job} had warnings{}", warnings?), &advice));
+        return Some(Problem::new("TAN1079", format!("the last {job} had warnings{}", warnings?), advice));
     };
-    Some(problem("TAN1078", format!("{damage}{}", warnings.unwrap_or_default()), damage_advice(job)))
+    Some(Problem::new("TAN1078", format!("{damage}{}", warnings.unwrap_or_default()), damage_advice(job)))
 }
 
 /// What to do about the damage that `job` has found.
@@ -186,6 +196,6 @@ fn overdue(state: &ClusterState, job: Job, now_ms: u64) -> Option<Problem> {
             }
             None => format!("run 'tanist backup {command}'"),
         };
-        problem(code, what, &advice)
+        Problem::new(code, what, advice)
     })
 }

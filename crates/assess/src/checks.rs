@@ -1,97 +1,70 @@
-//! The problems that the members' own checks have found: test commits, volumes and critical settings.
+//! The list of the checks behind `status`. Each is a pure function of what was observed.
 
-use api::requests::Problem;
-use api::routes::sorts_unlike_primary;
-use cluster::health::write_failure;
-use cluster::report::{Report, ReportedProblem, ServerState, VolumeCondition, VolumeFault};
+mod cluster_wide;
+mod hosts;
+mod members;
+mod proxies;
 
-use super::problems::problem;
+use cluster::Problem;
+use cluster::write_check::WRITE_FAILURE;
+use documents::status::{AcceptedProblem, Status};
+use failover::forecast::{ClusterSnapshot, obstacles};
 
-/// Why clients cannot write to the primary that sent `report`.
-pub(super) fn of_writes(report: &Report) -> Option<Problem> {
-    write_failure(report).as_ref().map(listed)
-}
+use crate::observed::Observed;
+use crate::{backups, leftovers, margin, rds, standby};
 
-/// The faults of a member's volumes, its overload, and the critical checks that fail there.
-pub(super) fn of_host(report: &Report) -> impl Iterator<Item = Problem> {
-    let of_volume = |fault: &VolumeFault| {
-        let advice = match fault.condition {
-            VolumeCondition::NearlyFull | VolumeCondition::Full => {
-                "enlarge the volume, or free space and inodes on it; never remove files from pg_wal"
-            }
-            VolumeCondition::Missing => "mount the volume",
-            VolumeCondition::ReadOnly | VolumeCondition::Hung | VolumeCondition::Failing(_) => {
-                "check the volume's device, mount options and permissions, and read the kernel log of that host"
-            }
+pub(crate) use cluster_wide::{blocked_commits, no_majority, reduced_durability};
+pub use proxies::{is_troubled as is_proxy_troubled, outage as proxy_outage};
+
+/// The codes that explain why the cluster is not writable. They cannot be accepted.
+pub const ALWAYS_SHOWN: [&str; 3] = ["TAN0610", "TAN0626", WRITE_FAILURE];
+
+/// The status has the problems of the earlier checks.
+type Check = fn(&Observed<'_>, &Status) -> Vec<Problem>;
+
+/// What clients notice comes first, then its causes, then the risks for the next failure.
+const CHECKS: &[Check] = &[
+    // During an outage, these have the command that ends it.
+    |observed, status| if status.writable { Vec::new() } else { copies(observed) },
+    cluster_wide::not_writable,
+    proxies::failing,
+    cluster_wide::durability,
+    members::absent,
+    members::restarting,
+    members::links,
+    hosts::reported,
+    standby::not_streaming,
+    rds::problems,
+    |observed, status| if status.writable { copies(observed) } else { Vec::new() },
+    cluster_wide::store,
+    cluster_wide::left_by_operator,
+    leftovers::lost_slots,
+    backups::problems,
+    proxies::expiring,
+    hosts::examined,
+    margin::of_layout,
+];
+
+/// Fills in the problems of `status`.
+pub(crate) fn run(observed: &Observed<'_>, status: &mut Status) {
+    if let Some(cause) = cluster_wide::old_store(observed) {
+        // The other problems would wrongly advise waiting or re-cloning.
+        status.problems.push(cause);
+        return;
+    }
+    for check in CHECKS {
+        let found = check(observed, status);
+        status.problems.extend(found);
+    }
+    for key in &observed.state.settings.accepted_problems {
+        let is_accepted = |problem: &mut Problem| {
+            !ALWAYS_SHOWN.contains(&problem.code.as_str()) && problem.key().to_string() == *key
         };
-        problem("TAN0681", format!("on {}, {fault}", report.member.node), advice)
-    };
-    let overload = report.server.as_ref().filter(|server| server.overloaded).map(|_| {
-        let what = format!(
-            "on {}, PostgreSQL responds slowly because its processes are waiting for a CPU",
-            report.member.node
-        );
-        problem("TAN0511", what, "run fewer queries at a time, add CPUs or raise the CPU limit")
-    });
-    let findings = report.checkup.iter().flat_map(|checkup| &checkup.problems);
-    report
-        .volumes
-        .iter()
-        .map(of_volume)
-        .chain(overload)
-        .chain(of_logins(report))
-        .chain(of_sort_order(report))
-        .chain(of_extensions(report))
-        .chain(findings.map(listed))
-}
-
-fn of_logins(report: &Report) -> Option<Problem> {
-    let server = report.server.as_ref()?;
-    let why = server.cannot_serve.as_ref()?;
-    let node = &report.member.node;
-    let repair = format!(
-        "install the locale on {node} if one is missing; if files are damaged, check its disk and run 'tanist reinit {node}'"
-    );
-    if server.state == ServerState::Primary {
-        let what = format!("primary {node} cannot serve all clients ({why})");
-        return Some(problem("TAN0685", what, &format!("run 'tanist switchover'; then {repair}")));
+        let problem = status.problems.extract_if(.., is_accepted).last();
+        status.accepted.push(AcceptedProblem { key: key.clone(), problem });
     }
-    let what = format!(
-        "{node} cannot serve clients ({why}), so it gets no reads and other members are promoted first"
-    );
-    Some(problem("TAN0685", what, &repair))
 }
 
-/// The primary's own mismatch is among the findings of its checkup, with the indexes to rebuild.
-fn of_sort_order(report: &Report) -> Option<Problem> {
-    if !sorts_unlike_primary(report) {
-        return None;
-    }
-    let node = &report.member.node;
-    let what = format!(
-        "{node} has a collation version mismatch and may sort text differently, so it gets no reads and other \
-         members are promoted first"
-    );
-    let advice = format!(
-        "give {node} the same versions of the C library and ICU as the primary, and restart it; during an operating \
-         system upgrade, upgrade the remaining hosts and rebuild the indexes after the switchover"
-    );
-    Some(problem("TAN0767", what, &advice))
-}
-
-fn of_extensions(report: &Report) -> Option<Problem> {
-    let lacked = match report.missing_extensions() {
-        [] => return None,
-        [name] => format!("the library of extension {name}"),
-        names => format!("the libraries of extensions {}", names.join(", ")),
-    };
-    let effect =
-        if report.leading.is_some() { "some statements fail" } else { "it is not preferred for promotion" };
-    let node = &report.member.node;
-    let advice = format!("install the same extension packages on {node} as on the other members");
-    Some(problem("TAN0687", format!("{node} lacks {lacked}, so {effect}"), &advice))
-}
-
-fn listed(found: &ReportedProblem) -> Problem {
-    problem(&found.code, found.what.clone(), &found.advice)
+fn copies(observed: &Observed<'_>) -> Vec<Problem> {
+    obstacles(ClusterSnapshot { state: observed.state, reports: observed.reports })
 }

@@ -1,52 +1,62 @@
 //! What major upgrades and restores in place have left to the operator.
 
-use std::collections::BTreeMap;
-
-use api::status::Status;
-use api::units::bytes;
 use cluster::operation::Operation;
-use cluster::{ClusterState, NodeId, Report};
+use cluster::report::Leftovers;
+use cluster::{NodeId, Problem};
+use documents::status::Status;
+use documents::units::bytes;
 
-use crate::problems::problem;
+use crate::observed::Observed;
 
-pub(crate) fn add(status: &mut Status, state: &ClusterState, reports: &BTreeMap<NodeId, (Report, u64)>) {
+pub(crate) fn remaining_work(observed: &Observed<'_>) -> Vec<String> {
+    let state = observed.state;
+    let mut work = Vec::new();
     if let Some(copy) = state.cutover_operation().and_then(Operation::paused_copy) {
-        status.remaining_work.push(format!(
+        work.push(format!(
             "A restore is paused on {}. Run 'tanist restore --in-place' with --resume or --cancel.",
             copy.member
         ));
     }
     let mut sizes = Vec::new();
-    for (node, _) in state.members.iter().filter(|(_, member)| member.has_membership()) {
-        let Some(left) = reports.get(node).and_then(|(report, _)| report.server.as_ref()?.leftovers.as_ref())
-        else {
-            continue;
-        };
+    for (node, left) in reported(observed) {
         if left.replaced_bytes > 0 {
             sizes.push(format!("{} on {node}", bytes(left.replaced_bytes)));
         }
         if state.is_led_by(node) {
-            status.remaining_work.extend(left.tasks.iter().cloned());
-        }
-        if !left.lost_slots.is_empty() {
-            let what = format!(
-                "a failover during an upgrade or a restore lost the logical slots {}",
-                left.lost_slots.join(", ")
-            );
-            let advice = format!(
-                "create them again and initialize their consumers, or accept the loss by removing lost-slots.json \
-                 from data_dir on {node}"
-            );
-            status.problems.push(problem("TAN1107", what, &advice));
+            work.extend(left.tasks.iter().cloned());
         }
     }
     if let Some(epoch) = state.epochs.last()
         && !sizes.is_empty()
     {
         let command = if epoch.plan.purpose.is_upgrade() { "upgrade" } else { "restore" };
-        status.remaining_work.push(format!(
+        work.push(format!(
             "Replaced data directories take {}. Remove them with 'tanist {command} --remove-old'.",
             sizes.join(", ")
         ));
     }
+    work
+}
+
+pub(crate) fn lost_slots(observed: &Observed<'_>, _: &Status) -> Vec<Problem> {
+    let mut all = Vec::new();
+    for (node, left) in reported(observed).filter(|(_, left)| !left.lost_slots.is_empty()) {
+        let what = format!(
+            "a failover during an upgrade or a restore lost the logical slots {}",
+            left.lost_slots.join(", ")
+        );
+        let advice = format!(
+            "create them again and initialize their consumers, or accept the loss by removing lost-slots.json \
+             from data_dir on {node}"
+        );
+        all.push(Problem::new("TAN1107", what, advice).on(node));
+    }
+    all
+}
+
+fn reported<'a>(observed: &Observed<'a>) -> impl Iterator<Item = (&'a NodeId, &'a Leftovers)> {
+    let members = observed.state.members.iter().filter(|(_, member)| member.has_membership());
+    members.filter_map(|(node, _)| {
+        Some((node, observed.reports.get(node)?.0.server.as_ref()?.leftovers.as_deref()?))
+    })
 }

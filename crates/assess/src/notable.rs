@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use api::Status;
-use api::history::{HistoryEntry, entries};
-use api::requests::Problem;
-use api::status::minority;
+use cluster::Problem;
+use cluster::ProblemKey;
 use cluster::command::Trigger;
 use cluster::operation::Outcome;
 use cluster::rds::step::FleetChange;
 use cluster::state::{HistoryEvent, Switchover};
 use cluster::{ClusterState, Reason};
-use failover::notification::{Presence, ProblemKey};
+use documents::Status;
+use documents::history::{HistoryEntry, entries};
+use documents::status::Activity;
+use documents::status::{MemberStatus, minority};
+use failover::notification::Presence;
 
-use crate::problems::no_majority;
+use crate::checks::no_majority;
 
 /// What a restart or a cutover causes: standbys that do not stream or acknowledge.
 const OF_STOPPED_STANDBYS: [&str; 5] = ["TAN0611", "TAN0612", "TAN0622", "TAN0646", "TAN0647"];
@@ -37,14 +39,15 @@ pub fn problems(status: &Status) -> BTreeMap<ProblemKey, Problem> {
         ..no_majority(voters)
     });
     for problem in status.problems.iter().cloned().chain(lost) {
-        all.entry((problem.code.clone(), subject(&problem, status).to_string())).or_insert(problem);
+        all.entry(problem.key()).or_insert(problem);
     }
     all
 }
 
 /// Judges a problem that `status` lists.
 #[must_use]
-pub fn presence((code, subject): &ProblemKey, status: &Status, state: &ClusterState) -> Presence {
+pub fn presence(key: &ProblemKey, status: &Status, state: &ClusterState) -> Presence {
+    let ProblemKey { code, subject, .. } = key;
     let stops_standbys = !status.restarts.is_empty() || state.is_cutting_over() || state.is_starting_epoch();
     let is_planned = if code == NOT_WRITABLE {
         state.is_cutting_over()
@@ -59,8 +62,18 @@ pub fn presence((code, subject): &ProblemKey, status: &Status, state: &ClusterSt
 
 /// Whether `status` could lack this problem although it continues.
 #[must_use]
-pub fn may_be_hidden((_, subject): &ProblemKey, status: &Status) -> bool {
-    !is_available(status) || is_unreachable(subject, status)
+pub fn may_be_hidden(key: &ProblemKey, status: &Status) -> bool {
+    let is_unobserved = |member: &MemberStatus| {
+        let is_down = matches!(member.state, Activity::Unreachable | Activity::Stopped | Activity::Starting);
+        member.name == key.subject && is_down && !member.maintenance
+    };
+    !is_available(status)
+        || status.members.iter().any(is_unobserved)
+        || status
+            .accepted
+            .iter()
+            .filter_map(|accepted| accepted.problem.as_ref())
+            .any(|problem| problem.key() == *key)
 }
 
 /// The failovers and failed operations after revision `since`. A failed backup is a problem instead.
@@ -97,46 +110,35 @@ fn is_notable(event: &HistoryEvent, state: &ClusterState) -> bool {
         )
 }
 
-/// The member or proxy with which the description begins, as in "db1 is" or "on proxy app1,".
-fn subject<'a>(problem: &'a Problem, status: &Status) -> &'a str {
-    let rest = problem.what.strip_prefix("on ").unwrap_or(&problem.what);
-    let proxy = rest.strip_prefix("proxy ");
-    let word = proxy.unwrap_or(rest).split([' ', ',']).next().unwrap_or_default();
-    if proxy.is_some() || status.members.iter().any(|member| member.name == word) { word } else { "" }
-}
-
 fn is_making_progress(name: &str, status: &Status) -> bool {
     let Some(member) = status.members.iter().find(|member| member.name == name) else { return false };
     member.progress.is_some()
         && member.trouble.is_none()
-        && !["unreachable", "quarantined"].contains(&member.state.as_str())
+        && !matches!(member.state, Activity::Unreachable | Activity::Quarantined)
 }
 
 fn is_unreachable(name: &str, status: &Status) -> bool {
     status
         .members
         .iter()
-        .any(|member| member.name == name && member.state == "unreachable" && !member.maintenance)
+        .any(|member| member.name == name && member.state == Activity::Unreachable && !member.maintenance)
 }
 
 #[cfg(test)]
 mod tests {
-    use api::status::MemberStatus;
-
     use super::*;
 
     #[test]
     fn rolling_restart_excuses_a_stopped_standby_but_not_a_lost_one() {
         for (state, restarts, expected) in [
-            ("stopped", vec![], Presence::Present),
-            ("stopped", vec!["n2".into()], Presence::Undecided),
-            ("unreachable", vec!["n2".into()], Presence::Present),
+            (Activity::Stopped, vec![], Presence::Present),
+            (Activity::Stopped, vec!["n2".into()], Presence::Undecided),
+            (Activity::Unreachable, vec!["n2".into()], Presence::Present),
         ] {
-            let members =
-                vec![MemberStatus { name: "n2".into(), state: state.into(), ..MemberStatus::default() }];
+            let members = vec![MemberStatus { name: "n2".into(), state, ..MemberStatus::default() }];
             let status = Status { members, restarts, ..Status::default() };
             assert_eq!(
-                presence(&(OF_MEMBER.into(), "n2".into()), &status, &ClusterState::default()),
+                presence(&Problem::new(OF_MEMBER, "", "").on("n2").key(), &status, &ClusterState::default()),
                 expected
             );
         }

@@ -1,9 +1,9 @@
 //! The note on a member in `status`: maintenance, tags and pending restarts.
 
-use api::units::span;
 use cluster::NodeId;
 use cluster::command::{Member, Tags};
 use cluster::report::ServerReport;
+use documents::units::span;
 
 /// The note shown for a member; empty for an ordinary one. `from` is the upstream of a cascading standby.
 pub(crate) fn description(member: &Member, server: Option<&ServerReport>, from: Option<&NodeId>) -> String {

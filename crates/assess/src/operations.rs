@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use api::operations::RunningOperation;
-use api::routes::REPORT_AGE_MS_MAX;
 use cluster::operation::OperationKind;
 use cluster::report::Report;
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId};
+use documents::operations::RunningOperation;
+use documents::status::REPORT_AGE_MS_MAX;
 
 #[must_use]
 pub fn running_operations(

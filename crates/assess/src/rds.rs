@@ -2,19 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use api::failover_readiness::FailoverReadiness;
-use api::requests::Problem;
-use api::status::{MemberStatus, Status};
 use cluster::NodeId;
+use cluster::Problem;
 use cluster::rds::InstanceMembership::{Deposed, Orphan, Serving, Wanted};
 use cluster::rds::observation::REACH_MS;
 use cluster::rds::{OBSERVERS_MIN, Observers, RdsInstance};
 use cluster::state::Phase;
+use documents::failover_readiness::FailoverReadiness;
+use documents::status::{Activity, MemberStatus, Role, Standing, Status};
 use itertools::Itertools;
 
-use super::problems::problem;
+use crate::observed::Observed;
 
-/// Adds the RDS instances and their problems to a `status` that lists only the observers.
+/// Adds the RDS instances to a `status` that lists only the observers.
 pub(crate) fn complete(status: &mut Status, observers: &Observers<'_>) {
     let (fleet, phase) = (observers.fleet, observers.state.leadership.phase);
     let leader = match phase {
@@ -27,30 +27,32 @@ pub(crate) fn complete(status: &mut Status, observers: &Observers<'_>) {
         phase == Phase::Open && observers.writes(&fleet.primary) && observers.may_route_to_primary();
     status.waiting = observers.heard.values().find_map(|(observation, _)| observation.waiting.clone());
     status.rds = Some(fleet.policy.clone());
-    // The advice of these problems applies only to self-managed servers.
-    status.problems.retain(|p| !["TAN0610", "TAN0612"].contains(&p.code.as_str()));
-    status.problems.extend(observer_problems(observers));
     if status.writable {
         status.outlook = outlook(observers);
-        if status.outlook.successor.is_none() {
-            let advice = "check 'tanist rds replica list' and 'tanist rds metrics', or add a replica with 'tanist rds replica create'";
-            let what = "no read replica is within the loss bound and available".into();
-            status.problems.push(problem("TAN0922", what, advice));
-        }
-    } else {
-        let advice = "check what the observers are waiting for, and run 'tanist rds events'; 'tanist failover --dry-run' shows the possible data loss of a promotion";
-        status.problems.push(problem(
-            "TAN0610",
-            "the observers cannot confirm that the primary accepts writes".into(),
-            advice,
-        ));
     }
-    status
-        .problems
-        .extend(fleet.instances.iter().flat_map(|(name, i)| instance_problems(observers, name, i)));
-    status.problems.extend(default_parameters(observers));
     let instances = fleet.instances.iter().map(|(name, i)| member(observers, name, i, leader == Some(name)));
     status.members.splice(..0, instances);
+}
+
+pub(crate) fn problems(observed: &Observed<'_>, status: &Status) -> Vec<Problem> {
+    let Some(observers) = &Observers::of(observed.state, observed.reports) else { return Vec::new() };
+    let mut all = observer_problems(observers);
+    if !status.writable {
+        let advice = "check what the observers are waiting for, and run 'tanist rds events'; 'tanist failover --dry-run' shows the possible data loss of a promotion";
+        all.push(Problem::new(
+            "TAN0610",
+            "the observers cannot confirm that the primary accepts writes",
+            advice,
+        ));
+    } else if status.outlook.successor.is_none() {
+        let advice = "check 'tanist rds replica list' and 'tanist rds metrics', or add a replica with 'tanist rds replica create'";
+        all.push(Problem::new("TAN0922", "no read replica is within the loss bound and available", advice));
+    }
+    for (name, instance) in &observers.fleet.instances {
+        all.extend(instance_problems(observers, name, instance).into_iter().map(|problem| problem.on(name)));
+    }
+    all.extend(default_parameters(observers));
+    all
 }
 
 fn outlook(observers: &Observers<'_>) -> FailoverReadiness {
@@ -95,8 +97,9 @@ fn observer_problems(observers: &Observers<'_>) -> Vec<Problem> {
     let voters = || observers.state.members.iter().filter(|(_, m)| m.votes());
     let away = voters().filter(|(name, _)| !observers.heard.contains_key(name));
     let advice = "check its host and its agent's log";
-    let mut all: Vec<_> =
-        away.map(|(name, _)| problem("TAN0612", format!("{name} is unreachable"), advice)).collect();
+    let mut all: Vec<_> = away
+        .map(|(name, _)| Problem::new("TAN0612", format!("{name} is unreachable"), advice).warning().on(name))
+        .collect();
     let zones = || voters().map(|(_, m)| &m.tags.zone).filter(|zone| !zone.is_empty());
     let is_needed = |zone: &&String| {
         !observers.is_majority(observers.member_count() - zones().filter(|z| z == zone).count())
@@ -114,7 +117,7 @@ fn observer_problems(observers: &Observers<'_>) -> Vec<Problem> {
     };
     let advice =
         "bring unreachable observers back online, or add one in another zone with 'tanist member add NAME'";
-    all.push(problem("TAN0921", what, advice));
+    all.push(Problem::new("TAN0921", what, advice));
     all
 }
 
@@ -125,16 +128,16 @@ fn default_parameters(observers: &Observers<'_>) -> Vec<Problem> {
     let lacking =
         observers.fleet.replicas().filter(|(_, replica)| replica.shape.lacks_parameters_of(&primary.shape));
     let told = |(name, replica): (&NodeId, &RdsInstance)| {
-        problem(
+        Problem::new(
             "TAN0907",
             format!(
                 "{name} has the default parameter group, and would be promoted without the settings of '{group}'"
             ),
-            &format!(
+            format!(
                 "create an equivalent parameter group in {}, assign it to {name}, and reboot {name}",
                 replica.id.region
             ),
-        )
+        ).on(name)
     };
     lacking.map(told).collect()
 }
@@ -144,7 +147,7 @@ fn instance_problems(observers: &Observers<'_>, name: &NodeId, instance: &RdsIns
     let told = |trouble: &String| {
         let who = observers.sightings(name).filter(|(_, s, _)| s.troubles.contains(trouble));
         let what = format!("{name}, as seen from {}: {trouble}", who.map(|(who, ..)| who).join(", "));
-        problem("TAN0923", what, "the observers keep retrying; if the error persists, fix its cause")
+        Problem::new("TAN0923", what, "the observers keep retrying; if the error persists, fix its cause")
     };
     let id = &instance.id;
     let left = match instance.standing {
@@ -169,10 +172,10 @@ fn instance_problems(observers: &Observers<'_>, name: &NodeId, instance: &RdsIns
                     "{name} is a former primary and may still have its endpoint: writes sent directly to it are lost"
                 ),
             },
-            "it may hold commits that the failover lost; recover the data that you need, then delete it in RDS".into(),
+            "it may hold commits that the failover lost; recover the data that you need, then delete it in RDS".to_string(),
         )),
     };
-    let left = left.map(|(what, advice)| problem("TAN0924", what, &advice));
+    let left = left.map(|(what, advice)| Problem::new("TAN0924", what, advice));
     troubles.into_iter().map(told).chain(left).collect()
 }
 
@@ -180,16 +183,16 @@ fn member(observers: &Observers<'_>, name: &NodeId, instance: &RdsInstance, lead
     let answer = observers.answer(name).map(|(answer, _)| answer);
     let status = observers.aws_status(name).map_or("not described", |(said, _)| &said.status);
     let (standing, state) = match (instance.standing, answer) {
-        (Deposed(_), _) => ("deposed", "quarantined"),
-        (Orphan, _) => ("orphan", "quarantined"),
-        (Wanted, _) => ("wanted", "cloning"),
-        (Serving, None) if status == "creating" => ("voter", "cloning"),
-        (Serving, None) => ("voter", "unreachable"),
-        (Serving, Some(answer)) if answer.wrote => ("voter", "running"),
+        (Deposed(_), _) => (Standing::Deposed, Activity::Quarantined),
+        (Orphan, _) => (Standing::Orphan, Activity::Quarantined),
+        (Wanted, _) => (Standing::Wanted, Activity::Cloning),
+        (Serving, None) if status == "creating" => (Standing::Voter, Activity::Cloning),
+        (Serving, None) => (Standing::Voter, Activity::Unreachable),
+        (Serving, Some(answer)) if answer.wrote => (Standing::Voter, Activity::Running),
         (Serving, Some(_)) if observers.has_moved(name, observers.fleet.policy.gone_after_ms) => {
-            ("voter", "streaming")
+            (Standing::Voter, Activity::Streaming)
         }
-        (Serving, Some(_)) => ("voter", "catching-up"),
+        (Serving, Some(_)) => (Standing::Voter, Activity::CatchingUp),
     };
     let is_serving = instance.standing == Serving;
     let prefix = if is_serving { String::new() } else { format!("{standing}; ") };
@@ -197,13 +200,13 @@ fn member(observers: &Observers<'_>, name: &NodeId, instance: &RdsInstance, lead
     let zone = instance.shape.zone.as_ref().unwrap_or(&instance.id.region);
     MemberStatus {
         name: name.to_string(),
-        role: if leads { "leader" } else { "standby" }.into(),
-        state: state.into(),
+        role: if leads { Role::Leader } else { Role::Standby },
+        state,
         lsn: answer.unwrap_or_default().lsn.to_string(),
         lag_bytes: lag_bytes(observers, name),
         replay_lag_ms: answer.and_then(|answer| answer.lag_ms),
         postgres: instance.address.clone(),
-        standing: standing.into(),
+        standing,
         tags: [("zone".to_string(), zone.clone())].into(),
         note: format!("{prefix}RDS: {status}, {zone}{multi_az}"),
         ..MemberStatus::default()

@@ -3,14 +3,16 @@
 //!
 //! The estimate is only for display. Elections do not use it.
 
-use std::collections::BTreeMap;
-
-use api::FailoverReadiness;
-use api::units::bytes;
 use cluster::command::{Kind, MemberState};
+use cluster::raft_voters::voting_members;
 use cluster::report::{LeaderReport, Report, StandbyProgress};
-use cluster::{ClusterState, Durability, MemberId, NodeId, SyncRule};
+use cluster::{Durability, MemberId, NodeId, SyncRule};
+use documents::FailoverReadiness;
+use documents::status::EtcdStatus;
+use documents::units::bytes;
 use failover::election::ranking::Candidate;
+
+use crate::observed::Observed;
 
 /// The time from an election to the first acknowledged write, with no WAL to replay. It errs on the long side
 /// of the small cluster's downtimes in docs/reference/benchmarks.md, minus failure detection.
@@ -54,27 +56,26 @@ impl FailureMargin {
     }
 }
 
-/// Estimates whether the cluster could fail over. `leads` is the writable primary's report, and `heard` of the
-/// store's `voters` are reachable.
-#[must_use]
-pub fn outlook(
-    state: &ClusterState,
-    leads: &LeaderReport,
-    (heard, voters): (usize, usize),
-    reports: &BTreeMap<NodeId, (Report, u64)>,
-) -> FailoverReadiness {
+/// Estimates whether the cluster could fail over. `leads` is the writable primary's report.
+pub(crate) fn outlook(observed: &Observed<'_>, leads: &LeaderReport) -> FailoverReadiness {
+    let Observed { state, reports, .. } = *observed;
+    let unavailable = observed.unavailable();
+    let voters = voting_members(state, observed.raft_voters);
+    let agents = voters.iter().flatten().filter(|node| !unavailable.contains::<NodeId>(node)).count();
     let report = |m: &MemberId| reports.get(&m.node).map(|(report, _)| report);
     let volumes = |m: &MemberId| report(m).map_or(&[][..], |r| &r.volumes);
     let of_primary = state.leadership.leader.as_ref().map(volumes).unwrap_or_default();
     let rule = state.newest_rule().map_or_else(SyncRule::leader_only, |r| r.rule.clone());
     let asynchronous = state.settings.durability == Durability::Async;
     let limit = state.settings.timing.shrink_ms;
-    let replies = |m: &MemberId| leads.hears(m, limit);
+    let replies = |m: &MemberId| leads.hears(m, limit) && !unavailable.contains(&m.node);
     let counts = |m: &MemberId| rule.is_leader_only() || rule.names(m);
     let fit = |p: &&StandbyProgress| {
         let member = state.member(&p.member);
         let able = member.is_some_and(|m| m.kind == Kind::Data && m.state == MemberState::Voter && m.leads());
+        let server = report(&p.member).and_then(|r| r.server.as_ref());
         able && replies(&p.member)
+            && server.is_none_or(|server| server.cannot_serve.is_none() && server.wal_damage.is_none())
             && counts(&p.member)
             && !volumes(&p.member).iter().any(|fault| fault.disqualifies(of_primary))
     };
@@ -96,8 +97,8 @@ pub fn outlook(
         acks: rule.acks() as usize,
         replying: rule.standbys().iter().filter(|m| replies(m)).count(),
         fit: if lonely { 0 } else { successors.len() },
-        voters,
-        heard,
+        voters: voters.len(),
+        heard: reachable_voters(observed, agents),
         may_commit_alone: state.settings.durability != Durability::Quorum,
     };
     let survivable = (1..=margin.voters).take_while(|lost| margin.survives(*lost)).count();
@@ -119,6 +120,19 @@ pub fn outlook(
     said.words =
         if paused && survivable > 0 { PAUSED.to_string() } else { describe(&said, lonely, may_lose) };
     said
+}
+
+/// The number of voters that count as reachable for the store's quorum. A healthy etcd provides a quorum
+/// however many members are lost, and an unhealthy one provides none. With asynchronous replication, the wait
+/// for the old primary's lease still depends on the members.
+fn reachable_voters(observed: &Observed<'_>, agents: usize) -> usize {
+    match observed.etcd {
+        Some(EtcdStatus { trouble: Some(_), .. }) => 0,
+        Some(_) if observed.state.settings.durability != Durability::Async => {
+            2 * observed.state.members.len()
+        }
+        Some(_) | None => agents,
+    }
 }
 
 fn describe(o: &FailoverReadiness, lonely: bool, may_lose: bool) -> String {
@@ -149,7 +163,7 @@ mod tests {
     use super::*;
     use crate::fixtures::{id, streaming};
     use cluster::command::Member;
-    use cluster::{ActiveRule, Lsn, Term};
+    use cluster::{ActiveRule, ClusterState, Lsn, Term};
     use std::collections::BTreeSet;
 
     /// n1 is the primary of `nodes` members. `acks` standbys must acknowledge, and the first `replying` of
@@ -183,7 +197,9 @@ mod tests {
             standbys: names[1..=replying].iter().map(row).collect(),
             ..LeaderReport::default()
         };
-        outlook(&state, &leads, (replying + 1, nodes), &BTreeMap::new())
+        let reports =
+            names[..=replying].iter().map(|m| (m.node.clone(), (Report::first(m.clone()), 0))).collect();
+        outlook(&Observed::of(&state, &reports, &Default::default()), &leads)
     }
 
     #[test]

@@ -1,20 +1,43 @@
 //! Unit tests of `assess`.
 
 use super::fixtures::{id, streaming};
-use super::*;
-use cluster::report::{LeaderReport, ServerReport};
-use cluster::{ActiveRule, SyncRule, Term};
-use std::collections::BTreeSet;
+use super::{Observed, Restarts, why};
+use cluster::command::{Member, MemberState, Trigger};
+use cluster::health::Stalls;
+use cluster::report::{Checkup, LeaderReport, Report, ServerReport};
+use cluster::state::Phase;
+use cluster::{ActiveRule, ClusterState, Lsn, NodeId, Problem, SyncRule, Term, Time};
+use documents::proxies::{ProxyLoss, ProxyStatus};
+use documents::status::{EtcdStatus, Status};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+type Reports = BTreeMap<NodeId, (Report, u64)>;
+
+fn status(state: &ClusterState, reports: &Reports, etcd: Option<&EtcdStatus>) -> Status {
+    super::status(&Observed { etcd, ..Observed::of(state, reports, &Stalls::default()) })
+}
+
+/// Three voters without problems.
+fn healthy() -> (ClusterState, Reports) {
+    let (mut state, mut reports) = cluster_with_replies(&[("n2", 10), ("n3", 10)]);
+    for (raft_id, name) in (1..).zip(["n1", "n2", "n3"]) {
+        let member = Member { incarnation: 1, raft_id, state: MemberState::Voter, ..Member::default() };
+        state.members.insert(id(name).node, member);
+        reports.entry(id(name).node).or_insert((Report::first(id(name)), 0));
+    }
+    (state, reports)
+}
+
+fn keys(status: &Status) -> Vec<String> {
+    status.problems.iter().map(|problem| problem.key().to_string()).collect()
+}
 
 /// The status with primary n1 and `ANY 1 (n2, n3)`. `replies` has the age of each standby's last reply, in
 /// milliseconds.
 fn assessed(replies: &[(&str, u64)]) -> Status {
-    status_with_etcd(replies, None)
-}
-
-fn status_with_etcd(replies: &[(&str, u64)], etcd: Option<&EtcdStatus>) -> Status {
     let (state, reports) = cluster_with_replies(replies);
-    status(&state, &reports, None, etcd)
+    status(&state, &reports, None)
 }
 
 fn cluster_with_replies(replies: &[(&str, u64)]) -> (ClusterState, BTreeMap<NodeId, (Report, u64)>) {
@@ -60,11 +83,11 @@ fn term_reason_lists_only_the_failover_cause_and_data_loss() {
 
 #[test]
 fn with_etcd_failover_depends_on_etcd_instead_of_a_member_majority() {
-    let replies = [("n2", 10), ("n3", 10)];
+    let (state, reports) = healthy();
     let etcd = EtcdStatus::default();
-    assert_eq!(status_with_etcd(&replies, Some(&etcd)).problems, []);
+    assert_eq!(status(&state, &reports, Some(&etcd)).problems, []);
     let lost = EtcdStatus { trouble: Some("TAN0217: no endpoint answers".into()), ..etcd };
-    let assessed = status_with_etcd(&replies, Some(&lost));
+    let assessed = status(&state, &reports, Some(&lost));
     assert_eq!((assessed.writable, assessed.outlook.may_fail), (true, 0), "the primary stays writable");
     assert_eq!(assessed.problems[0].code, "TAN0217");
     assert!(assessed.problems[0].what.ends_with("no endpoint answers"), "{assessed:?}");
@@ -80,7 +103,7 @@ fn lost_quorum_is_reported_and_nonvoters_do_not_restore_it() {
     }
     let mut quorum_problem = |name: &str, etcd| {
         reports.insert(id(name).node, (Report::first(id(name)), 0));
-        let assessed = status(&state, &reports, None, etcd);
+        let assessed = status(&state, &reports, etcd);
         assert!(assessed.writable);
         assessed.problems.into_iter().find(|p| p.code == "TAN0649").map(|p| p.what)
     };
@@ -92,14 +115,9 @@ fn lost_quorum_is_reported_and_nonvoters_do_not_restore_it() {
 
 #[test]
 fn only_voters_of_raft_count_toward_the_quorum() {
-    let (mut state, mut reports) = cluster_with_replies(&[("n2", 10), ("n3", 10)]);
-    for (raft_id, name) in (1..).zip(["n1", "n2", "n3"]) {
-        let member = Member { incarnation: 1, raft_id, state: MemberState::Voter, ..Member::default() };
-        state.members.insert(id(name).node, member);
-        reports.entry(id(name).node).or_insert((Report::first(id(name)), 0));
-    }
-    let with = |reports: &_, voters: &[u64]| {
-        status_with(&state, reports, None, None, (&Stalls::default(), &[]), voters)
+    let (state, reports) = healthy();
+    let with = |reports: &Reports, raft_voters: &[u64]| {
+        super::status(&Observed { raft_voters, ..Observed::of(&state, reports, &Stalls::default()) })
     };
     assert_eq!(with(&reports, &[1, 2, 3]).outlook.may_fail, 1);
     assert_eq!(with(&reports, &[1, 2]).outlook.may_fail, 0, "n3 is a learner");
@@ -117,7 +135,7 @@ fn status_uses_the_sync_rule_of_the_previous_term_during_an_election() {
     (state.leadership.term, state.leadership.phase) = (Term(2), Phase::Revoking);
     let mode = state.settings.durability;
     state.rules.push(ActiveRule { term: Term(1), leader: id("n1"), rule_number: 1, rule, mode });
-    let assessed = status(&state, &BTreeMap::new(), None, None);
+    let assessed = status(&state, &BTreeMap::new(), None);
     assert_eq!((assessed.sync.acks, assessed.degraded), (1, false));
 }
 
@@ -126,7 +144,7 @@ fn stopped_primary_is_distinguished_from_an_unreachable_one() {
     let mut state = ClusterState::default();
     (state.leadership.term, state.leadership.phase, state.leadership.leader) =
         (Term(1), Phase::Open, Some(id("n1")));
-    let first = |reports| status(&state, &reports, None, None).problems[0].what.clone();
+    let first = |reports| status(&state, &reports, None).problems[0].what.clone();
     let heard = first(BTreeMap::from([(id("n1").node, (Report::first(id("n1")), 0))]));
     assert!(heard.starts_with("the cluster is not writable: PostgreSQL on primary n1"), "{heard}");
     let silent = first(BTreeMap::new());
@@ -138,10 +156,10 @@ fn failover_readiness_is_unknown_if_the_primary_reports_an_error() {
     let (mut state, mut reports) = cluster_with_replies(&[("n2", 10), ("n3", 10)]);
     let leader = Member { incarnation: 1, state: MemberState::Voter, ..Member::default() };
     state.members.insert(id("n1").node, leader);
-    assert_ne!(status(&state, &reports, None, None).outlook, crate::readiness::unknown());
+    assert_ne!(status(&state, &reports, None).outlook, crate::readiness::unknown());
     let server = ServerReport { trouble: Some("TAN0420: …".into()), ..ServerReport::default() };
     reports.values_mut().for_each(|(report, _)| report.server = Some(server.clone()));
-    let assessed = status(&state, &reports, None, None);
+    let assessed = status(&state, &reports, None);
     assert!(
         assessed.problems[0].what.contains("TAN0420") && assessed.outlook == crate::readiness::unknown(),
         "{assessed:?}"
@@ -150,7 +168,7 @@ fn failover_readiness_is_unknown_if_the_primary_reports_an_error() {
 
 #[test]
 fn primary_without_acknowledging_standbys_is_not_writable() {
-    let code = |s: &Status| s.problems.first().map(|p| p.code.clone());
+    let code = |s: &Status| s.problems.iter().find(|p| !p.from_doctor).map(|p| p.code.clone());
     let well = assessed(&[("n2", 900), ("n3", 9_000)]);
     assert!(well.writable && code(&well).is_none(), "{well:?}");
     for stalled in [assessed(&[]), assessed(&[("n2", 9_000)])] {
@@ -159,4 +177,79 @@ fn primary_without_acknowledging_standbys_is_not_writable() {
         let what = &stalled.problems[0].what;
         assert!(what.contains("1 more") && what.contains("n2, n3"), "{what}");
     }
+}
+
+#[test]
+fn promise_ends_if_no_standby_could_be_elected() {
+    type Fault = fn(&mut Report);
+    let faults: [(Fault, &str); 3] = [
+        (|report| report.store_error = Some("no space".into()), "TAN0223 n2"),
+        (
+            |report| report.server.get_or_insert_default().cannot_serve = Some("no locale".into()),
+            "TAN0685 n2",
+        ),
+        (|report| (report.up_ms, report.hears) = (60_000, [(id("n1").node, 0)].into()), "TAN0798 n2"),
+    ];
+    for (fault, expected) in faults {
+        let (state, mut reports) = healthy();
+        assert_eq!(status(&state, &reports, None).outlook.may_fail, 1);
+        for name in ["n2", "n3"] {
+            let report = &mut reports.get_mut(&id(name).node).unwrap().0;
+            let server = report.server.get_or_insert_default();
+            (server.state, server.streaming) =
+                (cluster::report::ServerState::Standby, Some(state.leadership.term));
+            fault(report);
+        }
+        let assessed = status(&state, &reports, None);
+        assert_eq!(assessed.outlook.may_fail, 0, "{expected}");
+        assert!(keys(&assessed).iter().any(|key| key == expected), "{:?}", keys(&assessed));
+        assert!(assessed.problems.iter().all(|problem| problem.code != "TAN0752"), "{assessed:?}");
+    }
+}
+
+#[test]
+fn accepted_problem_hides_neither_another_subject_nor_an_outage() {
+    let (mut state, mut reports) = healthy();
+    let problems =
+        ["events", "shop"].map(|role| Problem::new("TAN0760", role, "").about("role", role)).into();
+    reports.get_mut(&id("n1").node).unwrap().0.checkup =
+        Some(Box::new(Checkup { problems, ..Checkup::default() }));
+    state.settings.accepted_problems = ["TAN0760 role:events", "TAN0760", "TAN0610"].map(String::from).into();
+    let assessed = status(&state, &reports, None);
+    assert_eq!(keys(&assessed), ["TAN0760 role:shop"]);
+    assert_eq!(assessed.accepted[0].problem.as_ref().unwrap().what, "events");
+    assert!(!assessed.outlook.words.contains("no data loss"));
+    state.leadership.phase = Phase::Revoking;
+    assert_eq!(keys(&status(&state, &reports, None))[0], "TAN0610");
+}
+
+#[test]
+fn vanished_proxy_is_reported_unless_this_agent_is_connected_to_it() {
+    let (state, reports) = healthy();
+    let running = [ProxyStatus { name: "app1".into(), ..ProxyStatus::default() }];
+    let troubled_proxies = &[ProxyStatus { loss: Some(ProxyLoss::Vanished), ..running[0].clone() }];
+    let stalls = Stalls::default();
+    let observed = Observed { troubled_proxies, ..Observed::of(&state, &reports, &stalls) };
+    assert_eq!(keys(&super::status(&observed)), ["TAN0864 app1"]);
+    assert_eq!(super::status(&Observed { proxies: &running, ..observed }).problems, []);
+}
+
+#[test]
+fn agent_that_keeps_restarting_is_reported_until_it_stays_up() {
+    let (state, mut reports) = healthy();
+    let mut restarts = Restarts::default();
+    let mut look = |boot: u64, seconds: u64| {
+        reports.get_mut(&id("n2").node).unwrap().0.boot = boot;
+        restarts.observe(&state, &reports, Time(Duration::from_secs(seconds)));
+        let stalls = Stalls::default();
+        keys(&super::status(&Observed {
+            restarts: Some(&restarts),
+            ..Observed::of(&state, &reports, &stalls)
+        }))
+    };
+    for boot in 0..5 {
+        assert!(look(boot, boot * 10).is_empty());
+    }
+    assert_eq!(look(5, 50), ["TAN0797 n2/process:agent"]);
+    assert!(look(5, 100).is_empty());
 }

@@ -1,8 +1,8 @@
 //! Finds rewinds that an earlier release performed without checking for wrong hint bits.
 
-use api::diagnostics::UncheckedRewind;
 use cluster::election_state::RebuildMethod;
 use cluster::{ClusterState, NodeId, Reason};
+use documents::diagnostics::UncheckedRewind;
 
 /// From this compatibility level on, every member checks before it is rewound.
 const CHECKED_LEVEL: u32 = 6;

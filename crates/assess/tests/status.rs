@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::Status;
-use api::proxies::ProxyStatus;
-use assess::{add_backups, status, status_with};
+use assess::{Observed, status};
 use cluster::backup::{Failure, JobState, Run, Success};
 use cluster::command::{Kind, Member, MemberState};
 use cluster::health::Stalls;
@@ -14,6 +12,8 @@ use cluster::report::{
 };
 use cluster::state::{Leadership, Phase};
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Term, Time};
+use documents::Status;
+use documents::proxies::ProxyStatus;
 
 fn node(name: &str) -> NodeId {
     NodeId::new(name).expect("a good name")
@@ -43,8 +43,8 @@ fn rebuilt_by(what: &str) -> (String, String) {
         progress: Some(progress),
         ..Report::first(MemberId::new(node.clone(), 1))
     };
-    let said = status(&state, &BTreeMap::from([(node, (report, 0))]), None, None);
-    (said.members[0].state.clone(), said.members[0].standing.clone())
+    let said = status(&Observed::of(&state, &BTreeMap::from([(node, (report, 0))]), &Stalls::default()));
+    (said.members[0].state.to_string(), said.members[0].standing.to_string())
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn write_availability_problem(phase: Phase, paused: bool, heard: &[&str]) -> Str
         Report { leading, ..Report::first(MemberId::new(node(n), 1)) }
     };
     let reports = heard.iter().map(|n| (node(n), (report(n), 0))).collect();
-    let all = status(&state, &reports, None, None).problems;
+    let all = status(&Observed::of(&state, &reports, &Stalls::default())).problems;
     let problem = all.into_iter().find(|p| p.code == "TAN0610").expect("the cluster is not writable");
     format!("{}. {}", problem.what, problem.advice)
 }
@@ -110,7 +110,10 @@ fn too_few_acknowledgments_and_a_read_only_default_are_reported() {
         ..ClusterState::default()
     };
     let has = |state: &ClusterState, code| {
-        status(state, &BTreeMap::new(), None, None).problems.iter().any(|p| p.code == code)
+        status(&Observed::of(state, &BTreeMap::new(), &Stalls::default()))
+            .problems
+            .iter()
+            .any(|p| p.code == code)
     };
     assert!(!has(&state, "TAN0647") && !has(&state, "TAN0781"));
     state.settings.acks = 2;
@@ -179,7 +182,11 @@ impl HealthyCluster {
 
     fn at(&mut self, seconds: u64) -> Status {
         self.stalls.observe(&self.state, &self.reports, Time(Duration::from_secs(seconds)));
-        status_with(&self.state, &self.reports, None, None, (&self.stalls, &[]), &[])
+        status(&self.observed())
+    }
+
+    fn observed(&self) -> Observed<'_> {
+        Observed::of(&self.state, &self.reports, &self.stalls)
     }
 }
 
@@ -280,7 +287,7 @@ fn a_proxy_whose_clients_are_not_served_is_a_problem() {
     let cluster = HealthyCluster::new();
     let said = |proxy: ProxyStatus| {
         let proxies = [ProxyStatus { name: "app".into(), ..proxy }];
-        problems(&status_with(&cluster.state, &cluster.reports, None, None, (&cluster.stalls, &proxies), &[]))
+        problems(&status(&Observed { troubled_proxies: &proxies, ..cluster.observed() }))
     };
     let well = ProxyStatus::default;
     assert_eq!(said(ProxyStatus { held: 3, wait_ms: 900, ..well() }), "");
@@ -316,9 +323,8 @@ impl HealthyCluster {
     }
 
     fn at_hour(&mut self, hour: u64) -> Status {
-        let mut status = self.at(0);
-        add_backups(&mut status, &self.state, &self.reports, hour * HOUR_MS);
-        status
+        self.at(0);
+        status(&Observed { now_ms: hour * HOUR_MS, ..self.observed() })
     }
 
     fn backup_codes(&mut self, hour: u64) -> String {
@@ -398,7 +404,11 @@ fn failed_backup_jobs_are_reported_after_one_retry() {
 
 #[test]
 fn the_limit_on_proxies_is_reported_before_it_is_reached() {
-    let warnings = |count| assess::proxy_warnings(&vec![ProxyStatus::default(); count], 64, 0);
+    let cluster = HealthyCluster::new();
+    let warnings = |count| {
+        let proxies = vec![ProxyStatus::default(); count];
+        status(&Observed { proxies: &proxies, proxies_max: 64, ..cluster.observed() }).problems
+    };
     assert!(warnings(47).is_empty());
     assert_eq!(warnings(48)[0].code, "TAN0857");
 }

@@ -3,8 +3,8 @@
 use api::failover_readiness::FailoverReadiness;
 use api::history::HistoryEntry;
 use api::proxies::ProxyStatus;
-use api::requests::Problem;
 use api::status::{MemberStatus, Status, SyncStatus};
+use cluster::Problem;
 
 /// 2026-12-18 14:03:22 UTC.
 pub const AT: u64 = 1_797_602_602_000;
@@ -13,11 +13,16 @@ const BEGAN: u64 = AT - 12_000;
 const SWITCHOVER: &str = "switchover from n1 started: the primary shut down as planned";
 const ELECTED: &str = "n2 elected as the switchover target (0/5000148) on reports from n1, n3; synchronous standbys: ANY 1 (n1, n3)";
 
+/// Parses a role or a state, as it is in JSON.
+pub fn word<T: serde::de::DeserializeOwned>(text: &str) -> T {
+    serde_json::from_value(text.into()).unwrap()
+}
+
 fn member(name: &str, role: &str, state: &str, lag: u64) -> MemberStatus {
     MemberStatus {
         name: name.into(),
-        role: role.into(),
-        state: state.into(),
+        role: word(role),
+        state: word(state),
         lag_bytes: Some(lag),
         replay_lag_ms: Some(lag / 1000),
         sync: role == "standby",
@@ -68,11 +73,8 @@ pub fn one_unreachable() -> Status {
     let mut status = healthy();
     status.members[0] =
         MemberStatus { lag_bytes: None, replay_lag_ms: None, ..member("n1", "standby", "unreachable", 0) };
-    status.problems = vec![Problem {
-        code: "TAN0612".into(),
-        what: "n1 is unreachable".into(),
-        advice: "check that its host is up and that Tanist runs there".into(),
-    }];
+    let advice = "check that its host is up and that Tanist runs there";
+    status.problems = vec![Problem::new("TAN0612", "n1 is unreachable", advice).warning().on("n1")];
     status.outlook = FailoverReadiness {
         words: "Tolerates no host failure: the next one may stop writes until the host returns.".into(),
         ..FailoverReadiness::default()
@@ -83,6 +85,7 @@ pub fn one_unreachable() -> Status {
 /// Events from the cluster's creation two days ago to a recent switchover.
 pub fn events() -> Vec<HistoryEntry> {
     let event = |revision, ago_ms: u64, term, by: &str, what: &str, summary: Option<&str>| HistoryEntry {
+        restarted: None,
         requester: None,
         at_ms: AT - ago_ms,
         term,

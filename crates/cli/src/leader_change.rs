@@ -57,14 +57,11 @@ pub async fn wait_for_leader(
             let leader = check_new_primary(before, &now, change, to)?;
             let writes =
                 now.write_failure().map_or(" and accepts writes".into(), |p| format!(", but {}", p.what));
-            let mut said = format!(
+            let said = format!(
                 "{leader} is the primary{writes} (term {}); completed in {} ms",
                 now.term,
                 began.elapsed().as_millis()
             );
-            if change == LeaderChange::Switchover && now.why.starts_with("failover") {
-                said = format!("{said}. The switchover became a {}", now.why);
-            }
             return Ok(CommandOutcome { said, term: now.term, dry_run: false, changed: true, warning: None });
         }
         if change == LeaderChange::Switchover
@@ -115,6 +112,13 @@ fn check_new_primary(
             now.why
         );
     }
+    if change == LeaderChange::Switchover && now.after_failover {
+        bail!(
+            "TAN0014: the switchover became a {}. {leader} is the primary (term {}); check the former primary with 'tanist status'",
+            now.why,
+            now.term
+        );
+    }
     Ok(leader)
 }
 
@@ -139,6 +143,10 @@ mod tests {
             let why = end(change, Some(&n1), "n3").expect_err("n3 was not requested").to_string();
             assert!(why.starts_with("TAN0010: ") && why.contains("n3"), "{why}");
         }
+        let failed_over = Status { after_failover: true, ..with_primary("n1", 5) };
+        let check = |change| check_new_primary(&with_primary("n2", 4), &failed_over, change, None);
+        assert!(check(LeaderChange::Switchover).unwrap_err().to_string().starts_with("TAN0014: "));
+        assert_eq!(check(LeaderChange::Failover).unwrap(), "n1");
         let again =
             end(LeaderChange::Switchover, Some(&n1), "n2").expect_err("the primary is unchanged").to_string();
         assert!(again.starts_with("TAN0008: "), "{again}");

@@ -69,6 +69,6 @@ pub use refused::CommandRefusal;
 pub use report::Report;
 pub use state::ClusterState;
 pub use types::{
-    BadLsn, CodedError, Lsn, MemberId, NodeId, Position, StoreId, StoreRelation, Term, Time, Timeline,
-    address, node, postgres_version,
+    BadLsn, CodedError, FixCommand, Lsn, MemberId, NodeId, Position, Problem, ProblemKey, Severity, StoreId,
+    StoreRelation, Term, Time, Timeline, address, node, postgres_version,
 };

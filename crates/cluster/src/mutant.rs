@@ -101,6 +101,8 @@ mutants! {
     ManualDiscarded "manual-discarded" "Commits after a manual promotion are rewound without a request.",
     ManualUnplaced "manual-unplaced" "A manually promoted member has no position.",
     ManualPassedOver "manual-passed-over" "An election ignores commits after a manual promotion.",
+    LinksAssumed "links-assumed" "The status counts on members that cannot reach each other.",
+    StallHidden "stall-hidden" "The status does not report commits that wait for standbys.",
 }
 
 #[cfg(feature = "mutants")]

@@ -128,6 +128,10 @@ settings! {
         /// change. `*` matches every name. A request that omits this key leaves it unchanged.
         /// Limits: 100 names.
         trusted_proxies: Vec<String> = Vec::new(), level: 5, hint: "standalone proxies that may log in as any role";
+        /// Problems that `tanist status`, `tanist doctor` and notifications leave out, as `tanist problem accept` enters
+        /// them. A request that omits this key leaves it unchanged.
+        /// Limits: 100 entries, each a code with its subject.
+        accepted_problems: Vec<String> = Vec::new(), level: 7, hint: "see 'tanist problem'";
         /// Settings of the members' proxies: dotted TOML keys, and values in TOML syntax. A request that omits
         /// this key leaves them unchanged.
         /// Limits: 32 kB; no passwords.
@@ -143,6 +147,8 @@ settings! {
 pub const SESSION_LEVEL: u32 = 5;
 /// The compatibility level from which standbys are warmed in the background.
 pub const WARMING_LEVEL: u32 = 5;
+/// The compatibility level of `accepted_problems`, and of the examination of other members.
+pub const ACCEPTANCE_LEVEL: u32 = 7;
 pub const GRACE_DEFAULT_MS: u64 = 1_000;
 
 /// Checks the grace period of a switchover, which must end before the proxy's default hold timeout.
@@ -260,6 +266,14 @@ impl Settings {
         if self.trusted_proxies.len() > 100 || !self.trusted_proxies.iter().all(is_name) {
             return Err(
                 "trusted_proxies must list at most 100 proxy names, as 'tanist status' shows them, or *",
+            );
+        }
+        let is_key = |entry: &String| {
+            entry.starts_with("TAN") && entry.len() <= 500 && !entry.contains(char::is_control)
+        };
+        if self.accepted_problems.len() > 100 || !self.accepted_problems.iter().all(is_key) {
+            return Err(
+                "accepted_problems must have at most 100 entries, as 'tanist problem accept' enters them",
             );
         }
         self.backup.check(&self.parameters)?;

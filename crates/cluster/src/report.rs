@@ -18,10 +18,13 @@ use crate::protocol::election_state::ElectionState;
 use crate::protocol::lineage::Lineage;
 use crate::standby_cluster::SourceProbe;
 use crate::state::LEVEL;
-use crate::types::{CodedError, Lsn, MemberId, NodeId, Position, StoreId, Term, Timeline};
+use crate::types::problem::in_report;
+use crate::types::{
+    CodedError, Lsn, MemberId, NodeId, Position, Problem, ProblemKey, StoreId, Term, Timeline,
+};
 
 pub use abbreviation::{Abbreviation, HistoryPrefix};
-pub use checks::{Checkup, ReportedProblem, VolumeCondition, VolumeContents, VolumeFault};
+pub use checks::{Checkup, Examination, Outage, VolumeCondition, VolumeContents, VolumeFault};
 
 /// The prefix, in `ServerReport::pending_restart`, of a logical slot that has not been copied yet.
 pub const UNCOPIED_SLOT: &str = "logical slot";
@@ -113,6 +116,12 @@ pub struct Report {
     /// The sender's peer address at `revision_seen`, for members whose cluster state is older.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
+    /// Why the sender cannot write to the state store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_error: Option<String>,
+    /// The outage that the sender sees, or has just seen end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage: Option<Box<Outage>>,
 }
 
 impl Report {
@@ -180,6 +189,8 @@ impl Report {
             jobs: Vec::new(),
             notified: None,
             address: None,
+            store_error: None,
+            outage: None,
             abbreviation: None,
         }
     }
@@ -346,8 +357,8 @@ pub struct ServerReport {
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub stuck_in_kernel: bool,
     /// On a primary, why a test login or commit fails.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub write_failure: Option<Box<ReportedProblem>>,
+    #[serde(default, skip_serializing_if = "Option::is_none", serialize_with = "in_report::optional")]
+    pub write_failure: Option<Box<Problem>>,
     /// The server must not be started or re-cloned until an operator intervenes, for example because the data
     /// directory belongs to another major version.
     pub unfit: bool,
@@ -484,8 +495,8 @@ pub struct StandbyProgress {
 pub struct Notified {
     /// Increases with each delivered message.
     pub sequence: u64,
-    /// The problems that were reported and not resolved, each as a code and a member or proxy, if any.
-    pub open: BTreeSet<(String, String)>,
+    /// The problems that were reported and not resolved.
+    pub open: BTreeSet<ProblemKey>,
     /// The history has been reported up to this revision.
     pub revision: u64,
     /// This member's last delivery has just failed, so another should try.

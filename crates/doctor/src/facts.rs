@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use api::backups::BackupList;
 use api::diagnostics::{Diagnostics, ServerDiagnostics, ServerSetting, SkippedCheck, shell_word};
+use api::status::Role;
 use api::status::{MemberStatus, Status};
 
 #[derive(Clone, Debug, Default)]
@@ -100,7 +101,7 @@ impl ClusterFacts {
 
     /// The standbys in the status, whether they answered or not.
     pub(crate) fn followers(&self) -> impl Iterator<Item = &MemberStatus> {
-        self.status.members.iter().filter(|m| m.role == "standby")
+        self.status.members.iter().filter(|m| m.role == Role::Standby)
     }
 
     /// Whether a backup had succeeded before the members read the repository.
@@ -119,26 +120,12 @@ impl ClusterFacts {
 
     /// The members that did not respond, and the checks that members had to skip.
     pub(crate) fn unchecked(&self) -> Vec<SkippedCheck> {
-        let silent = self.silent.iter().map(|(n, why)| SkippedCheck { what: n.clone(), why: why.clone() });
+        let silent = self.silent.iter().map(|(n, why)| SkippedCheck::failed(n, why));
         let parts = self.hosts.iter().flat_map(|(name, host)| {
-            let named = move |u: &SkippedCheck| SkippedCheck {
-                what: format!("{name}: {}", u.what),
-                why: u.why.clone(),
-            };
+            let named =
+                move |u: &SkippedCheck| SkippedCheck { what: format!("{name}: {}", u.what), ..u.clone() };
             host.checkup.unchecked.iter().map(named)
         });
         silent.chain(parts).collect()
-    }
-}
-
-/// Joins names as in `n1, n2 and n3`.
-pub fn names<S: AsRef<str>>(all: &[S]) -> String {
-    match all {
-        [] => String::new(),
-        [one] => one.as_ref().to_string(),
-        [first @ .., last] => {
-            let first: Vec<&str> = first.iter().map(AsRef::as_ref).collect();
-            format!("{} and {}", first.join(", "), last.as_ref())
-        }
     }
 }

@@ -1,8 +1,8 @@
 //! Finds risks for the next failover.
 //!
 //! The caller collects [`ClusterFacts`]: the cluster's status and one [`HostFacts`] for each member that
-//! responded. [`examine`] runs the checks and returns a [`Diagnosis`], which lists each [`Finding`] with its
-//! [`Severity`].
+//! responded. [`examine`] runs the checks and returns a [`Diagnosis`], which lists the problems. The agents run the same
+//! checks through [`unattended`].
 //!
 //! Each check is a pure function in `check`. A check that lacks its input is listed as skipped, never as
 //! passed.
@@ -11,17 +11,19 @@
 mod check;
 mod facts;
 mod finding;
+pub mod growth;
 #[cfg(test)]
 mod sample;
+pub mod unattended;
 
-use api::Status;
 use api::diagnostics::SkippedCheck;
-use api::requests::Problem;
-use serde::Serialize;
+use cluster::{Problem, Severity};
+use serde::{Serialize, Serializer};
+
+use crate::check::Prerequisite;
 
 pub use check::weakens_commits;
 pub use facts::{ClusterFacts, HostFacts};
-pub use finding::{Finding, Severity};
 
 /// These are always listed as not checked, so that users do not assume otherwise. Backups are checked only if
 /// Tanist manages them.
@@ -38,87 +40,102 @@ pub struct Diagnosis {
     /// Whether any finding is more than informational.
     pub hurts: bool,
     /// The findings, most severe first.
-    pub findings: Vec<Finding>,
+    #[serde(serialize_with = "as_released")]
+    pub findings: Vec<Problem>,
     /// The checks that passed.
     pub well: Vec<String>,
     /// The checks that were skipped.
     pub unchecked: Vec<SkippedCheck>,
-    /// The codes of the findings that `--except` suppressed.
+    /// The codes of the findings that `--except` suppressed, or that were accepted.
     pub excepted: Vec<String>,
 }
 
 impl Diagnosis {
     /// Suppresses the findings with the given codes.
     #[must_use]
-    pub fn except(mut self, codes: &[String]) -> Self {
-        let (out, kept): (Vec<Finding>, _) = self.findings.into_iter().partition(|f| codes.contains(&f.code));
-        self.excepted.extend(out.into_iter().map(|f| f.code));
+    pub fn except(self, codes: &[String]) -> Self {
+        self.without(|found| codes.contains(&found.code))
+    }
+
+    fn without(mut self, is_hidden: impl Fn(&Problem) -> bool) -> Self {
+        self.excepted.extend(self.findings.extract_if(.., |found| is_hidden(found)).map(|found| found.code));
         self.excepted.dedup();
-        self.findings = kept;
-        self.hurts = has_risks(&self.findings);
+        self.hurts = self.findings.iter().any(|found| found.severity != Severity::Info);
         self
     }
 }
 
-fn has_risks(findings: &[Finding]) -> bool {
-    findings.iter().any(|f| f.level != Severity::Info)
-}
-
 #[must_use]
 pub fn examine(facts: &ClusterFacts) -> Diagnosis {
-    let (mut findings, mut well, mut unchecked) = (Vec::new(), Vec::new(), facts.unchecked());
+    let (mut found, mut well, mut unchecked) = (Vec::new(), Vec::new(), facts.unchecked());
     let has_repository = facts.before.backups.is_some();
-    for check in check::ALL.iter().chain(check::BACKUPS.iter().filter(|_| has_repository)) {
-        if let Some(why) = check.needs.missing(facts) {
-            unchecked.push(SkippedCheck { what: check.about.to_string(), why });
+    for check in check::ALL {
+        if !has_repository && matches!(check.needs, Prerequisite::Backup | Prerequisite::Repository) {
             continue;
         }
-        let found = (check.run)(facts);
-        if found.is_empty() {
+        if let Some(why) = check.needs.missing(facts) {
+            unchecked.push(SkippedCheck::omitted(check.about, why));
+            continue;
+        }
+        let problems = (check.run)(facts);
+        if problems.is_empty() {
             well.push(check.about.to_string());
         }
-        findings.extend(found);
+        found.extend(problems);
     }
+    let mut findings = check::known(facts);
+    if findings.is_empty() {
+        well.insert(0, "cluster status".to_string());
+    }
+    findings.retain(|known| !found.iter().any(|new| supersedes(new, known)));
+    findings.extend(found);
     // The sort is stable, so findings of equal severity keep the order of the checks.
-    findings.sort_by_key(|f| f.level);
-    let unknowable = UNKNOWABLE.map(|(what, why)| SkippedCheck { what: what.into(), why: why.into() });
+    findings.sort_by_key(|found| found.severity);
+    let unknowable = UNKNOWABLE.map(|(what, why)| SkippedCheck::omitted(what, why));
     unchecked.extend(unknowable.into_iter().filter(|skipped| !has_repository || skipped.what != "backups"));
-    Diagnosis {
-        cluster: facts.status.cluster.clone(),
-        leader: facts.status.leader.clone(),
-        hurts: has_risks(&findings),
-        findings,
-        well,
-        unchecked,
-        excepted: Vec::new(),
-    }
+    let status = &facts.status;
+    let (cluster, leader) = (status.cluster.clone(), status.leader.clone());
+    let diagnosis =
+        Diagnosis { cluster, leader, hurts: false, findings, well, unchecked, excepted: Vec::new() };
+    diagnosis.without(|found| status.accepted.iter().any(|accepted| accepted.key == found.key().to_string()))
 }
 
-/// The findings that `status` shows, of the checks that each agent runs regularly on its own host.
-pub fn examine_hosts(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
-    let expires_soon = facts.hosts.values().any(|HostFacts { checkup, .. }| {
-        checkup.expiries.iter().any(|file| file.warn_from_ms <= checkup.answered_ms)
-    });
-    let findings = check::HOST_CHECKS.iter().flat_map(|run| run(facts));
-    findings.filter(move |found| {
-        found.level == Severity::Critical || (expires_soon && found.code == check::EXPIRING)
-    })
+/// Whether `new` says what the status says in `known`, with as much detail or more. An earlier release names no subject.
+fn supersedes(new: &Problem, known: &Problem) -> bool {
+    let is_same_subject =
+        new.subject == known.subject && (known.object.is_empty() || new.object == known.object);
+    new.code == known.code && (is_same_subject || new.what == known.what)
 }
 
-/// Adds a problem to `status` if the cluster could not tolerate a host failure even with all its members
-/// running. A member that is down is reported separately.
-#[must_use]
-pub fn with_layout_problems(status: Status) -> Status {
-    if status.rds.is_some()
-        || status.why_unhealthy().is_some()
-        || status.members.iter().any(|m| m.maintenance)
-    {
-        return status;
+/// Writes the findings with the field names and values of `tanist doctor --json`.
+fn as_released<S: Serializer>(findings: &[Problem], serializer: S) -> Result<S::Ok, S::Error> {
+    #[derive(Serialize)]
+    struct Fields<'a> {
+        code: &'a str,
+        subject: &'a str,
+        object: &'a str,
+        level: &'a str,
+        what: &'a str,
+        then: &'a str,
+        fix: &'a str,
+        on: Option<&'a str>,
+        command: Option<&'a str>,
     }
-    let mut facts = ClusterFacts { status, ..ClusterFacts::default() };
-    let found: Vec<Finding> = check::LAYOUT_CHECKS.iter().flat_map(|run| run(&facts)).collect();
-    facts.status.problems.extend(found.into_iter().map(Problem::from));
-    facts.status
+    serializer.collect_seq(findings.iter().map(|found| Fields {
+        code: &found.code,
+        subject: &found.subject,
+        object: &found.object,
+        level: match found.severity {
+            Severity::Critical => "danger",
+            Severity::Warning => "harm",
+            Severity::Info => "remark",
+        },
+        what: &found.what,
+        then: &found.impact,
+        fix: &found.advice,
+        on: found.command.as_ref().map(|command| command.on.as_str()),
+        command: found.command.as_ref().map(|command| command.line.as_str()),
+    }))
 }
 
 #[cfg(test)]
@@ -130,7 +147,7 @@ mod tests {
     fn healthy_cluster_has_no_findings() {
         let said = examine(&healthy());
         assert_eq!((said.findings, said.hurts), (Vec::new(), false));
-        assert_eq!(said.well.len(), check::ALL.len());
+        assert_eq!(said.well.len(), check::ALL.len() - 1, "with the status, and without the two of backups");
     }
 
     #[test]
@@ -153,7 +170,7 @@ mod tests {
         facts.server("n1").databases[0].unlogged = vec!["public.cache".to_string()];
         facts.server("n2").missing_libraries = vec!["absent".to_string()];
         let said = examine(&facts);
-        let levels: Vec<Severity> = said.findings.iter().map(|f| f.level).collect();
+        let levels: Vec<Severity> = said.findings.iter().map(|f| f.severity).collect();
         assert_eq!(levels, [Severity::Critical, Severity::Warning, Severity::Info]);
         assert!(said.hurts);
     }
@@ -185,11 +202,28 @@ mod tests {
         facts.server("n2").missing_libraries = vec!["absent".to_string()];
         facts.status.members.truncate(2);
         let before = examine(&facts).findings;
-        facts.status.problems = examine_hosts(&facts).map(Problem::from).collect();
-        facts.status = with_layout_problems(facts.status);
+        facts.status.problems = unattended::regular(&facts);
+        facts
+            .status
+            .problems
+            .extend(assess::margin::voters(&facts.status).into_iter().map(Problem::repeated_by_doctor));
         let codes: Vec<&str> = facts.status.problems.iter().map(|p| p.code.as_str()).collect();
         assert_eq!(codes, ["TAN0756", "TAN0760", "TAN0751"]);
         assert_eq!(examine(&facts).findings, before);
+    }
+
+    #[test]
+    fn accepted_finding_hides_no_other_with_its_code() {
+        let mut facts = healthy();
+        facts.server("n2").missing_libraries = vec!["one".into(), "other".into()];
+        let key = "TAN0756 n2/library:one".to_string();
+        facts.status.accepted.push(api::status::AcceptedProblem { key, problem: None });
+        let said = examine(&facts);
+        assert_eq!(
+            said.findings.iter().map(|found| found.object.as_str()).collect::<Vec<_>>(),
+            ["library:other"]
+        );
+        assert_eq!(said.excepted, ["TAN0756"]);
     }
 
     #[test]

@@ -6,9 +6,11 @@ use api::FailoverReadiness;
 use api::diagnostics::{
     Archiver, DatabaseDiagnostics, Diagnostics, LoginAttempt, ServerDiagnostics, ServerSetting,
 };
-use api::status::{MemberStatus, Status};
+use api::status::Standing;
+use api::status::{Activity, MemberStatus, Role, Status};
 
-use crate::{ClusterFacts, Finding, HostFacts};
+use crate::{ClusterFacts, HostFacts};
+use cluster::Problem;
 
 const SETTINGS: [(&str, &str); 15] = [
     ("archive_mode", "on"),
@@ -32,9 +34,9 @@ const SETTINGS: [(&str, &str); 15] = [
 pub fn healthy() -> ClusterFacts {
     let member = |name: &str| MemberStatus {
         name: name.to_string(),
-        role: if name == "n1" { "leader" } else { "standby" }.to_string(),
-        state: if name == "n1" { "running" } else { "streaming" }.to_string(),
-        standing: "voter".to_string(),
+        role: if name == "n1" { Role::Leader } else { Role::Standby },
+        state: if name == "n1" { Activity::Running } else { Activity::Streaming },
+        standing: Standing::Voter,
         lag_bytes: Some(0),
         replay_lag_ms: Some(0),
         postgres: format!("{name}:5432"),
@@ -113,17 +115,17 @@ impl ClusterFacts {
 /// `fix_it`.
 #[track_caller]
 pub fn fires(
-    run: fn(&ClusterFacts) -> Vec<Finding>,
+    run: fn(&ClusterFacts) -> Vec<Problem>,
     code: &str,
     break_it: impl Fn(&mut ClusterFacts),
     fix_it: impl Fn(&mut ClusterFacts),
-) -> Vec<Finding> {
+) -> Vec<Problem> {
     let mut facts = healthy();
     assert_eq!(run(&facts), [], "on a healthy cluster");
     break_it(&mut facts);
     let found = run(&facts);
     assert!(!found.is_empty() && found.iter().all(|f| f.code == code), "{found:?}");
-    assert!(found.iter().all(|f| !f.what.is_empty() && !f.fix.is_empty()), "{found:?}");
+    assert!(found.iter().all(|f| !f.what.is_empty() && !f.advice.is_empty()), "{found:?}");
     fix_it(&mut facts);
     assert_eq!(run(&facts), [], "once fixed");
     found
@@ -132,10 +134,10 @@ pub fn fires(
 /// Like `fires`, for a check that fires while `item` is in the list that `list` selects.
 #[track_caller]
 pub fn fires_with<T: Clone>(
-    run: fn(&ClusterFacts) -> Vec<Finding>,
+    run: fn(&ClusterFacts) -> Vec<Problem>,
     code: &str,
     list: impl Fn(&mut ClusterFacts) -> &mut Vec<T>,
     item: T,
-) -> Vec<Finding> {
+) -> Vec<Problem> {
     fires(run, code, |f| list(f).push(item.clone()), |f| list(f).clear())
 }

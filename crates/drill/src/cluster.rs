@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use api::requests::FaultSupport;
-use api::status::MemberStatus;
+use api::status::{MemberStatus, Role};
 use api::{Client, ClientError, Status, endpoints};
 use playground::LocalCluster;
 use playground::clock;
@@ -94,7 +94,7 @@ impl TargetCluster {
         for url in [&self.write_url, &self.read_url] {
             log_in(url).await.map_err(DrillError::NoWrites)?;
         }
-        for m in status.members.iter().filter(|m| !m.role.ends_with("witness")) {
+        for m in status.members.iter().filter(|m| !m.role.is_witness()) {
             let unread =
                 |why| DrillError::Unread { member: m.name.clone(), address: m.postgres.clone(), why };
             log_in(&self.server_of(m)).await.map_err(unread)?;
@@ -159,10 +159,11 @@ impl InitialState {
     /// The member that `step` would target now.
     #[must_use]
     pub fn target_of(status: &Status, step: &Step) -> Option<MemberStatus> {
-        let data = |m: &&MemberStatus| !m.role.ends_with("witness");
+        let data = |m: &&MemberStatus| !m.role.is_witness();
         let mut all = status.members.iter().filter(data);
         let found = match step.on.as_str() {
-            role @ ("leader" | "standby") => all.find(|m| m.role == role),
+            "leader" => all.find(|m| m.role == Role::Leader),
+            "standby" => all.find(|m| m.role == Role::Standby),
             name => status.members.iter().find(|m| m.name == name),
         };
         found.cloned()
@@ -175,7 +176,7 @@ impl InitialState {
         };
         if step.fault.needs_volume() {
             let possible =
-                cluster.playground.is_some() && WalVolume::is_supported() && !node.role.ends_with("witness");
+                cluster.playground.is_some() && WalVolume::is_supported() && !node.role.is_witness();
             return (!possible).then(|| {
                 format!("{} requires a data member of a playground, root and loop devices", step.fault)
             });
@@ -229,9 +230,9 @@ mod tests {
     fn status(states: &[(&str, &str)]) -> Status {
         let member = |(name, state): &(&str, &str)| MemberStatus {
             name: (*name).to_string(),
-            role: if *name == "n1" { "leader" } else { "standby" }.to_string(),
-            state: (*state).to_string(),
-            standing: "voter".to_string(),
+            role: if *name == "n1" { Role::Leader } else { Role::Standby },
+            state: serde_json::from_value((*state).into()).unwrap(),
+            standing: api::status::Standing::Voter,
             ..MemberStatus::default()
         };
         let sync = api::status::SyncStatus { names: vec!["n2".into(), "n3".into()], acks: 1 };

@@ -11,6 +11,7 @@ use std::time::Duration;
 use api::endpoints;
 use api::requests::{FaultBody, SwitchoverBody};
 use api::status::MemberStatus;
+use api::status::Role;
 use api::times::millis;
 use playground::clock::Clock;
 use playground::volume::WalVolume;
@@ -104,7 +105,7 @@ async fn restore_role(
 ) -> Result<(), String> {
     cluster.wait_until_healthy(before, HEALTHY_LIMIT).await?;
     let status = cluster.client.current_status().await.map_err(|e| e.to_string())?;
-    if node.role != "leader" || status.leader.as_ref() == Some(&node.name) {
+    if node.role != Role::Leader || status.leader.as_ref() == Some(&node.name) {
         return Ok(());
     }
     let body = SwitchoverBody { to: node.name.parse().ok(), ..SwitchoverBody::default() };

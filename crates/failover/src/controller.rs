@@ -267,6 +267,8 @@ impl Controller {
             jobs: Vec::new(),
             notified: None,
             address: None,
+            store_error: None,
+            outage: None,
             abbreviation: None,
         }
     }

@@ -58,7 +58,7 @@ pub use decide::decide;
 pub use election::damage::is_given_up;
 pub use election::switchover::catch_up_limit_ms;
 pub use election::{fencing, suspicion};
-pub use operations::{forecast, incidents, plans, restart, shutdown};
+pub use operations::{forecast, incidents, outage, plans, restart, shutdown};
 pub use replication::discard::may_discard_acknowledged;
 pub use replication::{rejoin, replay, sync_standbys};
 pub use state::retry::{self, ActionError};

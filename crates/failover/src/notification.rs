@@ -5,12 +5,11 @@
 //! Delivery is at least once, and each side of a partition has its own sender.
 
 use alloc::collections::BTreeMap;
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use cluster::report::Notified;
-use cluster::{NodeId, Time};
+use cluster::{NodeId, ProblemKey, Time};
 
 /// How long a problem must be absent to have ended.
 const RECOVERY: Duration = Duration::from_secs(10);
@@ -21,9 +20,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(240);
 /// Limits the size of a report. Further problems of members and proxies wait for others to end.
 const OPEN_MAX: usize = 32;
-
-/// An error code, and the member or proxy that it concerns. The wording of a problem changes while it lasts.
-pub type ProblemKey = (String, String);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
@@ -111,7 +107,7 @@ impl Notifier {
                 sighting.first = None;
             } else if now.since(*sighting.first.get_or_insert(now)) >= self.delay
                 && !self.record.open.contains(key)
-                && (key.1.is_empty() || self.record.open.len() + changes.begun.len() < OPEN_MAX)
+                && (key.path().is_empty() || self.record.open.len() + changes.begun.len() < OPEN_MAX)
             {
                 changes.begun.push(key.clone());
             }

@@ -4,6 +4,7 @@
 pub mod forecast;
 pub mod incidents;
 pub(crate) mod level;
+pub mod outage;
 pub mod plans;
 pub mod restart;
 pub mod shutdown;

@@ -62,6 +62,7 @@ struct Inner {
     /// The open questions, by the numbers of the subscriber and the question.
     questions: Mutex<BTreeMap<(u64, u64), oneshot::Sender<Bytes>>>,
     departed: Mutex<SubscriberMap>,
+    ended: Mutex<Vec<Subscriber>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,6 +97,10 @@ impl Drop for SubscriberGuard<'_> {
     fn drop(&mut self) {
         self.of.0.outboxes.lock().remove(&self.number);
         self.of.0.present.send_modify(|present| {
+            let mut ended = self.of.0.ended.lock();
+            if ended.len() < SUBSCRIBERS_MAX * 2 {
+                ended.extend(present.get(&self.number).cloned());
+            }
             let mut departed = self.of.0.departed.lock();
             departed.extend(present.remove_entry(&self.number));
             if departed.len() > SUBSCRIBERS_MAX {
@@ -111,9 +116,18 @@ impl Subscribers {
     pub fn open() -> (Self, mpsc::Receiver<SubscriberLeaseRequest>) {
         let (newest, present) = (watch::Sender::new(None), watch::Sender::new(SubscriberMap::new()));
         let (lease_requests, asked) = mpsc::channel(LEASE_REQUESTS_MAX);
-        let (next, outboxes, questions, departed) = Default::default();
+        let (next, outboxes, questions, departed, ended) = Default::default();
         (
-            Self(Arc::new(Inner { newest, present, next, lease_requests, outboxes, questions, departed })),
+            Self(Arc::new(Inner {
+                newest,
+                present,
+                next,
+                lease_requests,
+                outboxes,
+                questions,
+                departed,
+                ended,
+            })),
             asked,
         )
     }
@@ -151,6 +165,12 @@ impl Subscribers {
         self.0.departed.lock().clone()
     }
 
+    /// The subscribers whose connection has ended since the last call, with their last messages.
+    #[must_use]
+    pub fn take_ended(&self) -> Vec<Subscriber> {
+        std::mem::take(&mut self.0.ended.lock())
+    }
+
     /// Sends a question to a subscriber; `None` if it does not answer within `limit`.
     pub async fn ask(&self, to: u64, body: &[u8], limit: Duration) -> Option<Bytes> {
         let number = self.0.next.fetch_add(1, Ordering::Relaxed);
@@ -182,8 +202,10 @@ impl Subscribers {
         self.0.outboxes.lock().insert(guard.number, outbox);
         let (mut from, mut to) = tokio::io::split(stream);
         tokio::select! {
-            ended = self.send_updates(&mut to, queued) => ended,
+            // A subscriber's last message is read before a write notices that it has gone.
+            biased;
             ended = self.receive_messages(&mut from, guard.number) => ended,
+            ended = self.send_updates(&mut to, queued) => ended,
         }
     }
 

@@ -296,6 +296,9 @@ impl Client {
         if self.session.take_catalog_change() {
             ctx.pooler.expire_functions(&self.pool);
         }
+        if let Some(error) = self.session.take_storage_fault() {
+            crate::pool::open::record_storage_fault(&ctx.pooler, &self.pool, &server.conn.address, &error);
+        }
         let to_client = self.socket.send(cx, &out.to_client, source);
         let fatal_body = match heard {
             ServerStep::Fatal(n) => Some(source[bytes + HEADER_BYTES..bytes + n].to_vec()),

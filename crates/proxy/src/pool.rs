@@ -9,6 +9,7 @@ mod balance;
 mod budget;
 pub(crate) mod context;
 mod database_locks;
+pub(crate) mod failures;
 mod functions;
 pub(crate) mod gates;
 pub(crate) mod global;

@@ -87,13 +87,15 @@ async fn serve(config: Arc<Config>) -> Result<(), RunError> {
     tokio::task::spawn_local(cut_off::watch(reactor.clone()));
     tokio::task::spawn_local(client_ca::follow(reactor.clone()));
     tokio::task::spawn_local(clients::answer_questions(reactor.clone()));
-    tokio::task::spawn_local(presence::report_status(reactor.clone()));
+    let reporting = tokio::task::spawn_local(presence::report_status(reactor.clone()));
     tokio::task::spawn_local(signals.handle_signals(reactor.clone()));
     if let Some(identity) = builder.identity.clone() {
         tokio::task::spawn_local(readiness::watch_certificate(identity.clone(), reactor.clone()));
         tokio::task::spawn_local(follow_files(identity, reactor.clone()));
     }
     reactor.ended().await;
+    reporting.abort();
+    presence::announce_exit(&reactor).await;
     shared.threads.post_others(0, |reactor| reactor.lifecycle.over.set(true));
     for thread in others {
         // A panic in the thread has already been printed.

@@ -146,6 +146,7 @@ pub struct Session {
     later_requests_unstarted: bool,
     /// The error with which the next request is answered instead of being sent.
     refusal: Vec<u8>,
+    storage_fault: Option<alloc::boxed::Box<str>>,
     counts: SessionCounters,
 }
 

@@ -117,8 +117,7 @@ mod tests {
             ([0, 0], 0, "TAN0680", 9),
             ([0, 0], 1, "", 20),
         ] {
-            let problem =
-                api::requests::Problem { code: code.into(), what: String::new(), advice: String::new() };
+            let problem = cluster::Problem::new(code, "", "");
             let statuses = [Status::default(), Status { term, problems: vec![problem], ..Status::default() }];
             let mut seen = Availability::default();
             for second in 0..=30u8 {

@@ -9,11 +9,11 @@ use api::Status;
 use api::certificates::FileExpiry;
 use api::proxies::{MemberProxy, ProxyStatus};
 use api::status::EtcdStatus;
-use assess::{add_backups, status_with};
+use assess::{Observed, Restarts};
 use cluster::health::Stalls;
 use cluster::rds::observation::FleetObservation;
-use cluster::report::{Checkup, Notified, Report};
-use cluster::{ClusterState, NodeId};
+use cluster::report::{Checkup, Examination, Notified, Outage, Report};
+use cluster::{ClusterState, NodeId, Problem};
 use failover::Controller;
 use failover::forecast::ClusterSnapshot;
 use failover::rds::Ages;
@@ -32,6 +32,8 @@ use super::periodic::PeriodicSchedule;
 pub const STALL_MS: u64 = 3_000;
 /// A proxy's status expires after this long. Proxies send it every second.
 pub const PROXY_STATUS_AGE_MAX: Duration = Duration::from_secs(5);
+/// An agent that still cannot start has repeated its error within this time.
+const START_ERROR_AGE_MAX: Duration = Duration::from_secs(90);
 /// The maximum age of an RDS observation in a report. The elapsed times in an older one would be out of date.
 const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(1);
 
@@ -59,6 +61,9 @@ pub struct Snapshot {
     pub stalls: Stalls,
     /// Proxies that cannot serve their clients, as reported to any agent.
     pub troubled_proxies: Vec<ProxyStatus>,
+    pub restarts: Restarts,
+    /// Why the agents of these members could not start.
+    pub start_errors: BTreeMap<NodeId, String>,
 }
 
 impl Snapshot {
@@ -76,17 +81,25 @@ impl Snapshot {
     /// `/v1/status` without the list of proxies.
     #[must_use]
     pub fn status(&self) -> Status {
-        let over_time = (&self.stalls, self.troubled_proxies.as_slice());
-        let mut status = status_with(
-            &self.state,
-            &self.reports,
-            self.waiting.clone(),
-            self.etcd.as_ref(),
-            over_time,
-            &self.raft_voters,
-        );
-        add_backups(&mut status, &self.state, &self.reports, clock::unix_ms());
-        doctor::with_layout_problems(status)
+        self.status_with(&[])
+    }
+
+    #[must_use]
+    pub fn status_with(&self, proxies: &[ProxyStatus]) -> Status {
+        assess::status(&Observed {
+            state: &self.state,
+            reports: &self.reports,
+            stalls: &self.stalls,
+            restarts: Some(&self.restarts),
+            waiting: self.waiting.as_deref(),
+            etcd: self.etcd.as_ref(),
+            raft_voters: &self.raft_voters,
+            proxies,
+            proxies_max: SUBSCRIBERS_MAX,
+            troubled_proxies: &self.troubled_proxies,
+            start_errors: &self.start_errors,
+            now_ms: clock::unix_ms(),
+        })
     }
 }
 
@@ -111,6 +124,17 @@ pub struct SharedSnapshot {
     pub(crate) failing_proxies: FailingProxies,
     /// The result of the last periodic checks, for the next report.
     pub(crate) checkup: Mutex<Option<Box<Checkup>>>,
+    /// The newest result of the costly checks, by this agent or another.
+    pub(crate) examination: Mutex<Option<Examination>>,
+    /// The lasting failures to send notifications or pings.
+    pub(crate) delivery_problems: Mutex<Vec<Problem>>,
+    /// Set by a successful `tanist notify`.
+    pub(crate) delivery_tested: AtomicBool,
+    /// Why other agents could not start, and when they said so.
+    pub(crate) start_errors: Mutex<BTreeMap<NodeId, (String, Instant)>>,
+    /// When this member last saw the cluster accept writes, in Unix milliseconds; 0 if never. It survives a restart.
+    pub(crate) writable_ms: AtomicU64,
+    pub(crate) outage: Mutex<Option<Box<Outage>>>,
     pub(crate) fitness: Mutex<Fitness>,
     pub(crate) jobs: JobProgress,
     pub(crate) notified: Mutex<Option<Box<Notified>>>,
@@ -219,9 +243,7 @@ impl SharedSnapshot {
             .into_iter()
             .map(MemberProxy::from)
             .collect();
-        let mut status = Status { proxies: self.proxy_statuses(), member_proxies, ..snapshot.status() };
-        status.problems.extend(assess::proxy_warnings(&status.proxies, SUBSCRIBERS_MAX, clock::unix_ms()));
-        status
+        Status { member_proxies, ..snapshot.status_with(&self.proxy_statuses()) }
     }
 
     /// The recent statuses of the subscribed standalone proxies, sorted by name.
@@ -242,7 +264,9 @@ impl SharedSnapshot {
                 let mut status = ProxyStatus::from_bytes(name.as_str(), body)?;
                 // A proxy of an earlier release does not report its files.
                 if status.expiries.is_empty() && matches!(s.who, Principal::Proxy(_)) {
-                    status.expiries.extend(s.expiry.map(|expiry| FileExpiry::new("cluster.cert", expiry)));
+                    status.expiries.extend(
+                        s.expiry.map(|expiry| api::certificates::file_expiry("cluster.cert", expiry)),
+                    );
                 }
                 Some(status)
             }
@@ -251,6 +275,22 @@ impl SharedSnapshot {
         let mut all: Vec<ProxyStatus> = present.borrow().values().filter_map(said).collect();
         all.sort_by(|a, b| (&a.name, &a.listens).cmp(&(&b.name, &b.listens)));
         all
+    }
+
+    pub(crate) fn note_start_error(&self, node: &NodeId, why: &str) {
+        const CHARS_MAX: usize = 300;
+        let why = why.chars().take(CHARS_MAX).collect::<String>().replace(char::is_control, " ");
+        self.start_errors.lock().insert(node.clone(), (why, Instant::now()));
+    }
+
+    /// A heartbeat ends an earlier start error.
+    fn current_start_errors(&self, reports: &BTreeMap<NodeId, (Report, u64)>) -> BTreeMap<NodeId, String> {
+        let mut errors = self.start_errors.lock();
+        errors.retain(|node, (_, at)| {
+            let silence = reports.get(node).map_or(Duration::MAX, |(_, age)| Duration::from_millis(*age));
+            at.elapsed() < silence.min(START_ERROR_AGE_MAX)
+        });
+        errors.iter().map(|(node, (why, _))| (node.clone(), why.clone())).collect()
     }
 
     /// Publishes the controller's current view as the new snapshot.
@@ -276,8 +316,12 @@ impl SharedSnapshot {
             reports.extend(heard.chain(own));
             let mut stalls = std::mem::take(&mut snapshot.stalls);
             stalls.observe(&state, &reports, now);
+            let mut restarts = std::mem::take(&mut snapshot.restarts);
+            restarts.observe(&state, &reports, now);
             *snapshot = Snapshot {
                 stalls,
+                restarts,
+                start_errors: self.current_start_errors(&reports),
                 troubled_proxies: self.failing_proxies.all(),
                 grants: leader_only || failover::fencing::has_grants(&view),
                 waiting: controller.waiting().map(ToString::to_string),

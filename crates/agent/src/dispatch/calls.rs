@@ -12,6 +12,7 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
+use super::diagnostics::{self, Occasion};
 use super::{clients, storage};
 use crate::backups::{self, service::BackupService};
 use crate::base::clock::SUBMIT_LIMIT;
@@ -98,6 +99,15 @@ impl Dispatcher {
         self.route(from, call).await
     }
 
+    fn begin_rotation(&self, from: &NodeId) -> Result<(), String> {
+        let taken = self.certificates.rotation.take(from);
+        taken.map_err(|(other, seconds)| format!("{other} started a certificate rotation {seconds} s ago"))
+    }
+
+    async fn diagnose(self) -> CallResult {
+        to_answer(diagnostics::collect(&self.context, &self.secrets.secret_store, Occasion::Routine).await)
+    }
+
     async fn route(&self, from: &NodeId, call: &PeerCall) -> CallResult {
         let AgentContext { config, local, shared, runtime, .. } = &*self.context;
         let certificates = &self.certificates;
@@ -109,6 +119,11 @@ impl Dispatcher {
                 shared.failing_proxies.set(from, proxies);
                 Ok(yes(()))
             }
+            PeerCall::CannotStart(why) => {
+                shared.note_start_error(from, why);
+                Ok(yes(()))
+            }
+            PeerCall::Diagnostics => self.detached(self.clone().diagnose()).await,
             PeerCall::Certificate => {
                 let replaces_secrets = self.secrets.secret_store.known().other.is_some();
                 to_answer(HostCertificate { replaces_secrets, ..certificates.host_certificate()? })
@@ -116,12 +131,7 @@ impl Dispatcher {
             PeerCall::Sign { by, hosts, request } => {
                 certificates.sign(from, by, hosts, request).map(Value::from)
             }
-            PeerCall::BeginRotation => {
-                let taken = certificates.rotation.take(from).map(yes);
-                taken.map_err(|(other, seconds)| {
-                    format!("{other} started a certificate rotation {seconds} s ago")
-                })
-            }
+            PeerCall::BeginRotation => self.begin_rotation(from).map(yes),
             PeerCall::EndRotation => {
                 certificates.rotation.end(from);
                 Ok(yes(()))

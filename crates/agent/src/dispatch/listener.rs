@@ -53,8 +53,7 @@ pub(crate) async fn serve_peers(
                 });
             }
             MessageKind::Wal => {
-                let local = dispatcher.context.local.clone();
-                let witness = dispatcher.witness.clone();
+                let (local, witness) = (dispatcher.context.local.clone(), dispatcher.witness.clone());
                 reply(message.answer, async move {
                     match serde_json::from_slice::<ChunkRequest>(&body) {
                         Ok(request) => request.answer(&local, &shared.state(), &from).await,

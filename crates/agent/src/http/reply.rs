@@ -2,7 +2,7 @@
 
 use std::marker::PhantomData;
 
-use api::requests::{CommandOutcome, Problem};
+use api::requests::CommandOutcome;
 use axum::Json;
 use axum::body::Bytes;
 use axum::http::StatusCode;
@@ -22,9 +22,9 @@ use crate::base::requester::attributed;
 /// The advice for a change that the state of the cluster does not allow.
 pub const SEE_STATUS: &str = "Nothing was changed; check 'tanist status'";
 
-/// An error response with a [`Problem`] as its body.
+/// An error response with a [`cluster::Problem`] as its body.
 pub fn problem(status: StatusCode, code: &str, what: &str, advice: &str) -> Response {
-    let body = Problem { code: code.to_string(), what: what.to_string(), advice: advice.to_string() };
+    let body = serde_json::json!({ "code": code, "what": what, "do": advice });
     (status, Json(body)).into_response()
 }
 

@@ -1,4 +1,4 @@
-//! Periodically runs the inexpensive critical checks of `tanist doctor` on this member. The findings go into
+//! Periodically runs the inexpensive checks of `tanist doctor` on this member. The findings go into
 //! its reports.
 
 mod fitness;
@@ -6,9 +6,13 @@ mod fitness;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::Status;
 use api::diagnostics::{Diagnostics, LIMITS, ServerDiagnostics, ServerSetting};
+use cluster::Problem;
 use cluster::command::Kind;
-use cluster::report::{Checkup, ReportedProblem, ServerState};
+use cluster::report::{Checkup, Examination, Report, ServerState};
+use doctor::growth::VolumeGrowth;
+use doctor::unattended::{self, Confirmation};
 use doctor::{ClusterFacts, HostFacts};
 use failover::forecast::ALIVE_MS;
 use host_config::HostConfig;
@@ -17,6 +21,7 @@ use postgres::{LocalServer, diagnostics};
 use tokio::task::block_in_place;
 
 use self::fitness::FitnessCheck;
+use super::disk_watch::DiskWatch;
 use super::initial_keys::InitialKeys;
 use crate::base::periodic::ROUND;
 use crate::base::snapshot::{SharedSnapshot, Snapshot};
@@ -24,10 +29,16 @@ use crate::base::{clock, environment};
 use crate::security::{expiries, server_tls};
 
 const INTERVAL: Duration = Duration::from_secs(6);
-/// Limits the findings per error code, because every heartbeat includes them. `tanist doctor` lists them all.
-const PROBLEMS_PER_CODE_MAX: usize = 2;
+/// Queries that have failed for this long are a problem.
+const FAILURE_LIMIT: Duration = Duration::from_secs(60);
 
-pub async fn run(config: HostConfig, local: Arc<LocalServer>, shared: Arc<SharedSnapshot>) {
+pub async fn run(
+    config: HostConfig,
+    local: Arc<LocalServer>,
+    shared: Arc<SharedSnapshot>,
+    disk: Arc<DiskWatch>,
+) {
+    let (mut examiner, mut growth) = (Examiner::default(), VolumeGrowth::default());
     let mut own = Diagnostics::default();
     let mut initial_keys = block_in_place(|| InitialKeys::open(&config));
     let mut fitness = FitnessCheck::new(config.name.clone());
@@ -49,18 +60,24 @@ pub async fn run(config: HostConfig, local: Arc<LocalServer>, shared: Arc<Shared
             // A server that does not answer keeps its earlier findings.
             Some(ServerState::Primary | ServerState::Standby) => {
                 fitness.run(&local, &shared).await;
-                query(&local, own.free_bytes).await.or(own.server.take())
+                examiner.note(query(&local, own.free_bytes).await).or(own.server.take())
             }
-            Some(_) | None => None,
+            Some(_) | None => {
+                examiner.failure = None;
+                None
+            }
         };
         if let Some(server) = &mut own.server {
             server.databases = fitness.databases_to_reindex();
         }
-        let mut checkup = examine(config.name.as_str(), &own, &shared.snapshot());
+        let mut checkup = examiner.examine(config.name.as_str(), &own, &shared.snapshot());
         let verdict = fitness.conclude(&mut checkup);
         checkup.problems.extend(initial_keys.check(&config, &shared.state()).await);
         checkup.problems.extend(block_in_place(|| unusable_environment(&config)));
         checkup.problems.extend(block_in_place(|| unusable_file(&config, &shared)));
+        checkup.problems.extend(growth.observe(config.name.as_str(), disk.free_bytes(), clock::now()));
+        checkup.problems.extend_from_slice(&shared.delivery_problems.lock());
+        checkup.examination = newest_examination(&shared);
         *shared.checkup.lock() = Some(Box::new(checkup));
         *shared.fitness.lock() = verdict;
     }
@@ -79,28 +96,37 @@ async fn wait_until_due(shared: &SharedSnapshot, interval: Duration, kind: Kind,
 }
 
 /// The error is left out, because it may quote a secret.
-fn unusable_environment(config: &HostConfig) -> Option<ReportedProblem> {
-    environment::load(config).is_err().then(|| ReportedProblem {
-        code: "TAN0679".into(),
-        what: format!("{} cannot use its postgres.environment_file", config.name),
-        advice: "Correct the file; 'tanist run --check' on that host shows the error".into(),
-    })
+fn unusable_environment(config: &HostConfig) -> Option<Problem> {
+    environment::load(config).err()?;
+    let what = format!("{} cannot use its postgres.environment_file", config.name);
+    let advice = "correct the file; 'tanist run --check' on that host shows the error";
+    Some(Problem::new("TAN0679", what, advice).on(&config.name).about("file", "environment"))
 }
 
 /// A revocation or a new certificate has no effect while its file is refused.
-fn unusable_file(config: &HostConfig, shared: &SharedSnapshot) -> Option<ReportedProblem> {
+fn unusable_file(config: &HostConfig, shared: &SharedSnapshot) -> Option<Problem> {
     let why = server_tls::problem(config).or_else(|| shared.api_file_problem.lock().clone())?;
-    Some(ReportedProblem {
-        code: "TAN0679".into(),
-        what: format!("{} cannot use a certificate or token file ({why})", config.name),
-        advice: "Correct the file; the agent reloads it within seconds".into(),
-    })
+    let what = format!("{} cannot use a certificate or token file ({why})", config.name);
+    Some(
+        Problem::new("TAN0679", what, "correct the file; the agent reloads it within seconds")
+            .on(&config.name),
+    )
 }
 
-async fn query(local: &LocalServer, free_bytes: Option<u64>) -> Option<ServerDiagnostics> {
-    let facts = diagnostics::ask_critical(&local.pg, free_bytes).await;
-    let facts = facts.inspect_err(|why| tracing::debug!(%why, "could not run the periodic checks")).ok()?;
-    let mut server: ServerDiagnostics = serde_json::from_value(facts.into()).ok()?;
+/// Adopts another member's examination if it is newer.
+fn newest_examination(shared: &SharedSnapshot) -> Option<Examination> {
+    let snapshot = shared.snapshot();
+    let heard =
+        snapshot.reports.values().filter_map(|(report, _)| report.checkup.as_ref()?.examination.as_ref());
+    let mut own = shared.examination.lock();
+    *own = heard.chain(own.as_ref()).max_by_key(|examination| examination.sequence).cloned();
+    own.clone()
+}
+
+async fn query(local: &LocalServer, free_bytes: Option<u64>) -> Result<ServerDiagnostics, String> {
+    let facts = diagnostics::ask_critical(&local.pg, free_bytes).await.map_err(|why| why.to_string())?;
+    let mut server: ServerDiagnostics =
+        serde_json::from_value(facts.into()).map_err(|why| why.to_string())?;
     // If a file was corrected but not reloaded, report the value that is still in effect.
     let in_effect = local.prober.synchronous_commit().filter(|value| doctor::weakens_commits(value));
     if let Some((setting, value)) = server.settings.get_mut("synchronous_commit").zip(in_effect)
@@ -108,31 +134,68 @@ async fn query(local: &LocalServer, free_bytes: Option<u64>) -> Option<ServerDia
     {
         (setting.next, setting.file) = (value, "the configuration that it last loaded".into());
     }
-    Some(server)
+    Ok(server)
 }
 
-fn examine(me: &str, own: &Diagnostics, snapshot: &Snapshot) -> Checkup {
-    let mut facts = ClusterFacts { status: snapshot.status(), ..ClusterFacts::default() };
-    let host = |checkup| HostFacts { checkup, ..HostFacts::default() };
-    // Limits such as `max_connections` differ between members during a rolling restart.
-    if facts.status.leader.as_deref() == Some(me) && facts.status.restarts.is_empty() {
-        for (node, (report, _)) in snapshot.reports.iter().filter(|(_, (_, age))| *age < ALIVE_MS) {
-            facts.hosts.extend(report.checkup.as_ref().map(|c| (node.to_string(), host(with_limits(c)))));
-        }
+/// What the checks remember from one run to the next.
+#[derive(Default)]
+struct Examiner {
+    last_status: Status,
+    confirmation: Confirmation,
+    /// Since when the queries have been failing, and the last error.
+    failure: Option<(Instant, String)>,
+}
+
+impl Examiner {
+    fn note(&mut self, answer: Result<ServerDiagnostics, String>) -> Option<ServerDiagnostics> {
+        let since = self.failure.take().map_or_else(Instant::now, |(since, _)| since);
+        answer.map_err(|why| self.failure = Some((since, why))).ok()
     }
-    facts.hosts.insert(me.to_string(), host(own.clone()));
-    let mut problems: Vec<ReportedProblem> = Vec::new();
-    for finding in doctor::examine_hosts(&facts) {
-        if problems.iter().filter(|p| p.code == finding.code).count() < PROBLEMS_PER_CODE_MAX {
-            let api::requests::Problem { code, what, advice } = finding.into();
-            problems.push(ReportedProblem { code, what, advice });
+
+    fn examine(&mut self, me: &str, own: &Diagnostics, snapshot: &Snapshot) -> Checkup {
+        let before = std::mem::take(&mut self.last_status);
+        let mut facts = ClusterFacts { before, status: snapshot.status(), ..ClusterFacts::default() };
+        // Limits such as `max_connections` differ between members during a rolling restart.
+        let compares = facts.status.leader.as_deref() == Some(me) && facts.status.restarts.is_empty();
+        for (node, (report, age)) in &snapshot.reports {
+            let mut checkup = match &report.checkup {
+                _ if node.as_str() == me => own.clone(),
+                Some(checkup) if compares && *age < ALIVE_MS => with_limits(checkup),
+                Some(_) | None => continue,
+            };
+            note_replay(&mut checkup, report);
+            facts.hosts.insert(node.to_string(), HostFacts { checkup, ..HostFacts::default() });
         }
+        facts
+            .hosts
+            .entry(me.into())
+            .or_insert_with(|| HostFacts { checkup: own.clone(), ..HostFacts::default() });
+        let mut problems = unattended::regular(&facts);
+        // Only the primary's agent knows whether a standby lags because its replay is paused.
+        problems.retain(|problem| {
+            compares
+                || problem.subject == me
+                || !snapshot.reports.keys().any(|node| node.as_str() == problem.subject)
+        });
+        self.confirmation.confirm(&mut problems, &facts.status.problems, clock::now());
+        if let Some((_, why)) = self.failure.as_ref().filter(|(since, _)| since.elapsed() >= FAILURE_LIMIT) {
+            problems.push(unattended::failed_check(me, "its PostgreSQL", why));
+        }
+        self.last_status = facts.status;
+        let limit = |name: &&str| {
+            let setting = own.server.as_ref()?.settings.get(*name)?;
+            Some((name.to_string(), (setting.running.parse().ok()?, setting.next.parse().ok()?)))
+        };
+        let problems = unattended::limited(problems, &snapshot.state.settings.accepted_problems);
+        Checkup { problems, limits: LIMITS.iter().filter_map(limit).collect(), ..Checkup::default() }
     }
-    let limit = |name: &&str| {
-        let setting = own.server.as_ref()?.settings.get(*name)?;
-        Some((name.to_string(), (setting.running.parse().ok()?, setting.next.parse().ok()?)))
-    };
-    Checkup { problems, limits: LIMITS.iter().filter_map(limit).collect(), ..Checkup::default() }
+}
+
+fn note_replay(diagnostics: &mut Diagnostics, report: &Report) {
+    if let Some((server, reported)) = diagnostics.server.as_mut().zip(report.server.as_ref()) {
+        server.replay_paused = reported.is_paused_by_operator();
+        server.replay_backlog_bytes = reported.end.0.saturating_sub(reported.replay.0);
+    }
 }
 
 /// Another member's diagnostics, containing only its limits such as `max_connections`.

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 use cluster::command::Kind;
@@ -26,8 +27,9 @@ const PRIMARY_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between volume checks where `PRIMARY_INTERVAL` does not apply.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The test file in the agent's directory. It is overwritten in place to avoid a journal commit, which is
-/// slow on a busy volume.
+/// slow on a busy volume. It holds `SharedSnapshot::writable_ms`, as `DIGITS` digits.
 const FILE: &str = "disk.watch";
+const DIGITS: usize = 20;
 
 /// The results of the checks, which the main loop collects on each turn.
 #[derive(Debug, Default)]
@@ -49,6 +51,8 @@ struct Checks {
     /// The faults found in two consecutive rounds. A single failure is ignored, because dropping a tablespace
     /// can cause one.
     confirmed: Vec<VolumeFault>,
+    /// One directory on each healthy volume, with the free bytes.
+    free: Vec<(PathBuf, u64)>,
 }
 
 #[derive(Debug)]
@@ -79,7 +83,9 @@ impl DiskWatch {
         let this = Arc::new(Self::default());
         let member = Member { config: Arc::new(config.clone()), local, shared };
         let (watch, same_member) = (this.clone(), member.clone());
+        let first = Once::new();
         repeat("disk", move || {
+            first.call_once(|| same_member.recall_last_write());
             same_member.check_essential(&watch.essential);
             if view.leads() { PRIMARY_INTERVAL } else { INTERVAL }
         });
@@ -89,6 +95,10 @@ impl DiskWatch {
             INTERVAL
         });
         this
+    }
+
+    pub fn free_bytes(&self) -> Vec<(PathBuf, u64)> {
+        [&self.essential, &self.auxiliary].iter().flat_map(|checks| checks.lock().free.clone()).collect()
     }
 
     /// The events for the controller, if anything has changed since the last call.
@@ -116,11 +126,19 @@ impl DiskWatch {
 }
 
 impl Member {
+    fn recall_last_write(&self) {
+        let text = std::fs::read_to_string(self.config.data_dir.join(FILE)).unwrap_or_default();
+        if let Some(ms) = text.parse().ok().filter(|_| text.len() == DIGITS) {
+            self.shared.writable_ms.fetch_max(ms, Ordering::Relaxed);
+        }
+    }
+
     fn check_essential(&self, checks: &Mutex<Checks>) {
         let (site, own) = (self.local.site(), auxiliary(self.config.data_dir.clone()));
         let mut round = Round::new(checks);
         round.announce(&own, true);
-        round.own = self.own_device().map(|device| (device, own.path.join(FILE)));
+        let contents = format!("{:0DIGITS$}", self.shared.writable_ms.load(Ordering::Relaxed));
+        round.own = self.own_device().map(|device| (device, own.path.join(FILE), contents));
         if self.has_database() {
             round.announce(&Directory { path: site.dir.pgdata(), contents: VolumeContents::Database }, false);
             volumes::database_directories(&site.dir).iter().for_each(|dir| round.check(dir, site.run_as));
@@ -162,15 +180,16 @@ impl Member {
 /// One pass over some directories, which writes to each volume once.
 struct Round<'a> {
     checks: &'a Mutex<Checks>,
-    /// The device of the agent's directory, and the file to write there.
-    own: Option<(u64, PathBuf)>,
+    /// The device of the agent's directory, the file to write there, and its contents.
+    own: Option<(u64, PathBuf, String)>,
+    free: Vec<(PathBuf, u64)>,
     tested: BTreeSet<u64>,
     found: Vec<VolumeFault>,
 }
 
 impl<'a> Round<'a> {
     fn new(checks: &'a Mutex<Checks>) -> Self {
-        Self { checks, own: None, tested: BTreeSet::new(), found: Vec::new() }
+        Self { checks, own: None, free: Vec::new(), tested: BTreeSet::new(), found: Vec::new() }
     }
 
     /// Records the directory being checked, so that it can be reported if the check hangs.
@@ -190,21 +209,23 @@ impl<'a> Round<'a> {
         if !self.tested.insert(device) {
             return Ok(());
         }
-        match self.own.as_ref().filter(|(own, _)| *own == device) {
-            Some((_, file)) => {
+        match self.own.as_ref().filter(|(own, ..)| *own == device) {
+            Some((_, file, contents)) => {
                 self.announce(directory, true);
-                volumes::check_file(File::options().write(true).create(true).truncate(false).open(file))?;
+                let opened = File::options().write(true).create(true).truncate(false).open(file);
+                volumes::check_file(opened, contents.as_bytes())?;
             }
             None => user.with_file_permissions(|| directory.check_writes())?,
         }
-        directory.check_space()
+        self.free.push((directory.path.clone(), directory.check_space()?));
+        Ok(())
     }
 
     fn finish(self) {
         let mut checks = self.checks.lock();
         let repeated = |fault: &&VolumeFault| checks.found.iter().any(|earlier| earlier.path == fault.path);
         let confirmed = self.found.iter().filter(repeated).cloned().collect();
-        *checks = Checks { running: None, found: self.found, confirmed };
+        *checks = Checks { running: None, found: self.found, confirmed, free: self.free };
     }
 }
 

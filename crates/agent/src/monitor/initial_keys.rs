@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use cluster::ClusterState;
-use cluster::report::ReportedProblem;
+use cluster::Problem;
 use host_config::{FirstStart, HostConfig};
 use os::{RunAs, durable};
 use postgres::InitialSql;
@@ -62,7 +62,7 @@ impl InitialKeys {
         }
     }
 
-    pub async fn check(&mut self, config: &HostConfig, state: &ClusterState) -> Option<ReportedProblem> {
+    pub async fn check(&mut self, config: &HostConfig, state: &ClusterState) -> Option<Problem> {
         if state.sysid == 0 {
             return None;
         }
@@ -92,17 +92,16 @@ impl InitialKeys {
             self.accepted = Some(accepted);
         }
         ignored.truncate(NAMES_MAX);
-        let problem = (!ignored.is_empty()).then(|| ReportedProblem {
-            code: "TAN0635".into(),
-            what: format!(
+        let problem = (!ignored.is_empty()).then(|| {
+            let what = format!(
                 "on {}, a change of {} was not applied, because the member already exists",
                 config.name,
                 ignored.join(", ")
-            ),
-            advice: "make the same change with 'tanist settings', 'tanist member' or SQL, or revert it"
-                .into(),
+            );
+            let advice = "make the same change with 'tanist settings', 'tanist member' or SQL, or revert it";
+            Problem::new("TAN0635", what, advice).on(&config.name)
         });
-        if let Some(ReportedProblem { code, what, advice }) =
+        if let Some(Problem { code, what, advice, .. }) =
             problem.as_ref().filter(|_| ignored != self.reported)
         {
             tracing::warn!("{code}: {what}; {advice}");

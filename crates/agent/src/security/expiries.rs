@@ -9,7 +9,7 @@ pub(crate) fn read(config: &HostConfig) -> Vec<FileExpiry> {
     let server = config.postgres_tls.as_ref();
     let clients = config.client_tls.as_ref();
     let store = config.store.as_ref();
-    FileExpiry::read_all(&[
+    api::certificates::read_expiries(&[
         ("tls.cert", Some(&config.tls.cert), Chain),
         ("tls.ca", Some(&config.tls.ca), Authorities),
         ("api.cert", config.api.cert.as_ref(), Chain),

@@ -13,7 +13,6 @@ use api::certificates::FileExpiry;
 use api::exposition::{MetricsFormat, MetricsPage};
 use api::proxies::ProxyStatus;
 use cluster::command::Kind;
-use peers::subscribers::SUBSCRIBERS_MAX;
 
 use crate::base::clock;
 use crate::base::snapshot::Snapshot;
@@ -38,8 +37,7 @@ impl MetricsInput<'_> {
 pub fn page(input: &MetricsInput<'_>, form: MetricsFormat) -> String {
     let labels = [("cluster", input.cluster), ("node", input.stats.node.as_str())];
     let mut page = MetricsPage::new("tanist_", form, &labels);
-    let mut status = input.snapshot.status();
-    status.problems.extend(assess::proxy_warnings(input.proxies, SUBSCRIBERS_MAX, clock::unix_ms()));
+    let status = input.snapshot.status_with(input.proxies);
     cluster_state::write(&mut page, input, &status);
     backups::write(&mut page, &status.backups.unwrap_or_default(), clock::unix_ms());
     leader_changes::write(&mut page, &input.snapshot.state, clock::unix_ms());

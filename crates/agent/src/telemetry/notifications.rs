@@ -3,20 +3,22 @@
 //! One task observes and delivers, and nothing waits for it.
 
 mod delivery;
+mod failures;
 mod message;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use api::Status;
-use api::requests::Problem;
 use assess::notable;
-use cluster::Time;
 use cluster::report::Notified;
-use failover::notification::{Notifier, Presence, ProblemChanges, ProblemKey};
+use cluster::{Problem, ProblemKey, Time};
+use failover::notification::{Notifier, Presence, ProblemChanges};
 use host_config::{HostConfig, NotificationSection};
 
+use self::failures::{Channel, Failures};
 use self::message::{Entry, Kind, Message};
 use crate::base::clock;
 use crate::base::snapshot::{STALL_MS, SharedSnapshot, Snapshot};
@@ -34,11 +36,15 @@ pub(crate) async fn run(config: Arc<HostConfig>, shared: Arc<SharedSnapshot>) {
     }
     let delay = Duration::from_secs(section.delay_s.into());
     let notifier = Notifier::new(config.name.clone(), delay, shared.state().revision, clock::now());
-    let mut sender =
-        Sender { config, section, shared, notifier, known: BTreeMap::new(), next_ping: Time::default() };
+    let (known, next_ping, failures) = Default::default();
+    let mut sender = Sender { config, section, shared, notifier, known, next_ping, failures };
     loop {
         sender.shared.periodic.rest(INTERVAL).await;
         sender.step().await;
+        if sender.shared.delivery_tested.swap(false, Ordering::Relaxed) {
+            sender.failures = Failures::default();
+        }
+        *sender.shared.delivery_problems.lock() = sender.failures.problems(&sender.config.name, clock::now());
         // A member that only pings must not keep the others from sending.
         if sender.section.has_receiver() {
             *sender.shared.notified.lock() = sender.notifier.record(clock::now()).map(Box::new);
@@ -53,7 +59,9 @@ pub(crate) async fn test(config: &Arc<HostConfig>, shared: &SharedSnapshot) -> R
     let entries = vec![Entry::new(Kind::Test, "this member can send notifications")];
     delivery::send(config, &snapshot.state, Message::new(&config.name, &shared.status(&snapshot), entries))
         .await?;
-    delivery::ping(section).await
+    delivery::ping(section).await?;
+    shared.delivery_tested.store(true, Ordering::Relaxed);
+    Ok(())
 }
 
 struct Sender {
@@ -64,6 +72,7 @@ struct Sender {
     /// The current problems, and the reported ones as this member saw them at that time.
     known: BTreeMap<ProblemKey, Problem>,
     next_ping: Time,
+    failures: Failures,
 }
 
 impl Sender {
@@ -81,23 +90,26 @@ impl Sender {
         let entries = self.entries(&record, &changes, &snapshot);
         let has_receiver = self.section.has_receiver();
         let is_overdue = !entries.is_empty() && (has_receiver || !peers.is_empty());
-        let outcome = if is_overdue && is_sender && has_receiver {
+        let (channel, outcome) = if is_overdue && is_sender && has_receiver {
             let message = Message::new(&self.config.name, &status, entries);
             let sent = delivery::send(&self.config, &snapshot.state, message).await;
             match sent {
                 Ok(()) => self.notifier.delivered(changes, snapshot.state.revision),
                 Err(_) => self.notifier.delivery_failed(clock::now()),
             }
-            sent
+            (Channel::Receiver, sent)
+        } else if self.failures.is_retry_due(now) {
+            // Another member has taken over, so only a test can show that this one has recovered.
+            let entries = vec![Entry::new(Kind::Test, "this member can send notifications again")];
+            let message = Message::new(&self.config.name, &status, entries);
+            (Channel::Receiver, delivery::send(&self.config, &snapshot.state, message).await)
         } else if !is_overdue && now >= self.next_ping && notable::is_available(&status) {
             self.next_ping = now + Duration::from_secs(self.section.ping_interval_s.into());
-            delivery::ping(&self.section).await
+            (Channel::Ping, delivery::ping(&self.section).await)
         } else {
-            Ok(())
+            return;
         };
-        if let Err(why) = outcome {
-            tracing::warn!("TAN0793: could not send a notification: {why}. Test it with 'tanist notify'");
-        }
+        self.failures.note(channel, outcome, clock::now());
     }
 
     fn observe(&mut self, record: &Notified, status: &Status, snapshot: &Snapshot) -> ProblemChanges {

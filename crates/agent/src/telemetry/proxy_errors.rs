@@ -6,11 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use assess::proxy_problem;
+use api::proxies::ProxyStatus;
+use assess::{LostProxies, is_proxy_troubled};
 use cluster::NodeId;
-use peers::Peers;
+use failover::forecast::ALIVE_MS;
+use peers::{Peers, Principal, Subscribers};
 use tokio::time::timeout;
 
+use crate::base::clock;
 use crate::base::failing_proxies::PROXIES_MAX;
 use crate::base::periodic::ROUND;
 use crate::base::snapshot::SharedSnapshot;
@@ -22,10 +25,17 @@ const CALL_LIMIT: Duration = Duration::from_secs(2);
 /// recovered.
 pub(crate) async fn share(me: NodeId, peers: Peers, shared: Arc<SharedSnapshot>) {
     let mut was_troubled = false;
+    let mut lost = LostProxies::default();
     loop {
         shared.periodic.rest(ROUND).await;
         let mut proxies = shared.proxy_statuses_of(|_| true);
-        proxies.retain(|proxy| proxy_problem(proxy).is_some());
+        let heard = watched(&me, &proxies, &shared);
+        if is_isolated(&shared) {
+            // It would miss a shutdown.
+            lost = LostProxies::default();
+        }
+        proxies.retain(is_proxy_troubled);
+        proxies.extend(lost.observe(&heard, clock::now()));
         proxies.truncate(PROXIES_MAX);
         if !std::mem::replace(&mut was_troubled, !proxies.is_empty()) && proxies.is_empty() {
             continue;
@@ -41,4 +51,23 @@ pub(crate) async fn share(me: NodeId, peers: Peers, shared: Arc<SharedSnapshot>)
             );
         }
     }
+}
+
+/// The proxies whose loss this agent reports: its own and the standalone ones. Includes those that have just left.
+fn watched(me: &NodeId, present: &[ProxyStatus], shared: &SharedSnapshot) -> Vec<ProxyStatus> {
+    let ended = shared.subscribers.get().map(Subscribers::take_ended).unwrap_or_default();
+    let ended = ended.into_iter().filter_map(|subscriber| {
+        let (Principal::Proxy(name) | Principal::Node(name)) = subscriber.who;
+        ProxyStatus::from_bytes(name.as_str(), &subscriber.presence?.0)
+    });
+    let state = shared.state();
+    let is_watched =
+        |proxy: &ProxyStatus| state.members.keys().all(|node| node == me || node.as_str() != proxy.name);
+    ended.chain(present.iter().cloned()).filter(is_watched).collect()
+}
+
+fn is_isolated(shared: &SharedSnapshot) -> bool {
+    let snapshot = shared.aged();
+    let heard = snapshot.reports.values().filter(|(_, age)| *age < ALIVE_MS).count();
+    heard * 2 <= snapshot.state.members.values().filter(|member| member.votes()).count()
 }

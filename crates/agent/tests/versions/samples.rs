@@ -477,7 +477,7 @@ fn report() -> Report {
         address: Some("db1:8009".into()),
         notified: Some(Box::new(cluster::report::Notified {
             sequence: 2,
-            open: [("TAN0612".into(), "n2".into())].into(),
+            open: [cluster::Problem::new("TAN0612", "", "").on("n2").key()].into(),
             revision: 8,
             yields: true,
         })),

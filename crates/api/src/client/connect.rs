@@ -4,10 +4,12 @@ use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use host_config::HostConfig;
 use http_client::Socket;
 use http_client::http::Uri;
+use hyper_util::client::legacy::connect::HttpConnector;
 use peers::unverified::AnyCertificate;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
@@ -15,10 +17,13 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tower_service::Service as _;
 
 /// The name in every member's certificate. An agent shows that certificate to a client that asks for this name.
 const MEMBER_NAME: &str = "peer.tanist";
 const DEFAULT_PORT: u16 = 8008;
+/// The addresses of a name share this time, so that one that does not answer leaves time for the others.
+const CONNECT_LIMIT: Duration = Duration::from_secs(8);
 
 /// How `http://` addresses of other hosts are reached. `https://` is always verified, and loopback is always plain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -112,9 +117,11 @@ impl AgentAddress {
     }
 
     async fn dial(&self) -> Result<TcpStream, ConnectError> {
-        let socket = TcpStream::connect(self.authority()).await.map_err(|_| ConnectError::Unreachable)?;
-        socket.set_nodelay(true).map_err(|_| ConnectError::Unreachable)?;
-        Ok(socket)
+        let uri = format!("http://{}", self.authority()).parse().map_err(|_| ConnectError::Unreachable)?;
+        let mut connector = HttpConnector::new();
+        connector.set_nodelay(true);
+        connector.set_connect_timeout(Some(CONNECT_LIMIT));
+        Ok(connector.call(uri).await.map_err(|_| ConnectError::Unreachable)?.into_inner())
     }
 
     fn connector(&self, trust: &TlsTrust) -> Result<TlsConnector, ConnectError> {

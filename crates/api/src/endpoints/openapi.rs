@@ -5,7 +5,7 @@ use schemars::generate::SchemaSettings;
 use serde_json::{Value, json};
 
 use crate::endpoints::{self, AccessRole, Endpoint};
-use crate::requests::Problem;
+use cluster::Problem;
 
 #[must_use]
 pub fn document() -> Value {

@@ -201,6 +201,7 @@ fn required_compatibility_level_depends_on_the_setting_and_its_value() {
         ("backup.repository", "gs://backups", Some(5)),
         ("backup.keep_days", "7", Some(5)),
         ("trusted_proxies", "app1", Some(5)),
+        ("accepted_problems", "TAN0750", Some(7)),
     ] {
         assert_eq!(after(&[(key, value)]).level(), level, "{key}={value}");
     }

@@ -79,7 +79,7 @@ fn data(s: &Status) -> Vec<CustomMetric> {
         ("FailuresSurvivable", "Count", s.outlook.may_fail as f64),
     ];
     let members = s.members.iter().flat_map(|m| {
-        let is_healthy = ["running", "streaming"].contains(&m.state.as_str());
+        let is_healthy = matches!(m.state, api::status::Activity::Running | api::status::Activity::Streaming);
         let each = [
             Some(("Healthy", "None", f64::from(u8::from(is_healthy)))),
             m.replay_lag_ms.map(|ms| ("ReplicaLag", "Seconds", ms as f64 / 1e3)),

@@ -75,7 +75,7 @@ async fn gather(client: &Client) -> Result<ClusterFacts> {
     let mut asked = JoinSet::new();
     for member in &before.members {
         let (name, agent) = (member.name.clone(), client.only(client.url_of(&member.api)));
-        let uses_repository = before.backups.is_some() && !member.role.ends_with("witness");
+        let uses_repository = before.backups.is_some() && !member.role.is_witness();
         asked.spawn(async move {
             let mut answer = fetch_host_facts(&agent).await;
             if let (Ok(host), true) = (&mut answer, uses_repository) {
@@ -101,6 +101,10 @@ async fn fetch_host_facts(client: &Client) -> Result<HostFacts, ClientError> {
     loop {
         let sent_ms = now_ms();
         match client.get_public(endpoints::checkup()).await {
+            // A check can fail once, for example in a database that is being dropped.
+            Ok(checkup) if attempts == 1 && checkup.unchecked.iter().any(|check| check.failed) => {
+                attempts += 1
+            }
             Ok(checkup) => {
                 return Ok(HostFacts { checkup, sent_ms, received_ms: now_ms(), repository: None });
             }
@@ -117,9 +121,7 @@ async fn read_repository(client: &Client, host: &mut HostFacts) {
             host.repository = Some(Err(format!("{}: {}", why.code, why.what)));
         }
         Err(why) => {
-            host.checkup
-                .unchecked
-                .push(SkippedCheck { what: "the backup repository".into(), why: reason(&why) });
+            host.checkup.unchecked.push(SkippedCheck::failed("the backup repository", reason(&why)));
         }
     }
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use api::operations::MaintenanceBody;
 use api::requests::CommandOutcome;
+use api::status::Role;
 use api::{Client, Status, endpoints};
 use cluster::NodeId;
 
@@ -61,7 +62,7 @@ async fn wait_until_begun(client: &Client, node: &NodeId, changed: bool) -> Resu
         tokio::time::sleep(POLL_INTERVAL).await;
         let Ok(now) = client.current_status().await else { continue };
         let member = now.members.iter().find(|m| m.name == node.as_str());
-        let free = member.is_some_and(|m| m.maintenance && !m.sync && m.role != "leader");
+        let free = member.is_some_and(|m| m.maintenance && !m.sync && m.role != Role::Leader);
         if free && (now.has_open_primary() || now.source.is_some()) {
             let said = format!("{node} is in maintenance and can be stopped safely");
             return Ok(CommandOutcome { said, term: now.term, dry_run: false, changed, warning: None });

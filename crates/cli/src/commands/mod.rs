@@ -33,6 +33,7 @@ mod operation;
 mod pause;
 mod playground;
 mod postmaster;
+mod problem;
 mod proxy;
 mod psql;
 mod rds;
@@ -130,6 +131,9 @@ commands! {
     Status => status in block_on,
     /// Check for problems that would affect the next failover.
     Doctor => doctor in block_on,
+    /// List the problems, or accept one so that it is no longer reported.
+    #[command(subcommand)]
+    Problem => problem in block_on,
     /// Send a test notification from every member.
     Notify => notify in block_on,
     /// Show cluster events and their causes.

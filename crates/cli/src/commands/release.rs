@@ -11,6 +11,7 @@ use agent::host::release::{HostRelease, UnmanagedServer};
 use anyhow::Result;
 use api::operations::ScheduleBody;
 use api::requests::TagsBody;
+use api::status::{Activity, Role};
 use api::status::{MemberStatus, Status};
 use api::{Client, endpoints};
 use host_config::HostConfig;
@@ -123,12 +124,13 @@ fn check_releasable(status: &Status, me: &str, primary: bool) -> Result<(), Stri
     let leader = status
         .members
         .iter()
-        .find(|m| m.role == "leader")
+        .find(|m| m.role == Role::Leader)
         .ok_or("the cluster has no primary: see 'tanist status'")?;
     if !primary {
         // Releasing the primary tags the standbys `no_failover`. That distinguishes it from a primary that
         // crashed while failover was paused.
-        let gone = status.paused && leader.state == "unreachable" && successors(status).next().is_none();
+        let gone =
+            status.paused && leader.state == Activity::Unreachable && successors(status).next().is_none();
         return gone
             .then_some(())
             .ok_or(format!("the primary must be released first: run 'tanist release' on {}", leader.name));
@@ -142,11 +144,11 @@ fn check_releasable(status: &Status, me: &str, primary: bool) -> Result<(), Stri
                 .into(),
         );
     }
-    status.members.iter().try_for_each(|m| match (m.role.as_str(), m.state.as_str()) {
-        ("wal-witness", _) => {
+    status.members.iter().try_for_each(|m| match (&m.role, &m.state) {
+        (Role::WalWitness, _) => {
             Err(format!("commits may wait for WAL witness {0}: run 'tanist member remove {0}' first", m.name))
         }
-        (_, "running" | "streaming") => Ok(()),
+        (_, Activity::Running | Activity::Streaming) => Ok(()),
         (_, state) => Err(format!(
             "{0} is {state}: wait until it is healthy, or run 'tanist member remove {0}'",
             m.name
@@ -168,7 +170,7 @@ async fn forbid_failover(client: &Client, status: &Status) -> Result<()> {
 }
 
 fn successors(status: &Status) -> impl Iterator<Item = &MemberStatus> {
-    status.members.iter().filter(|m| m.role == "standby" && !m.tags.contains_key("no_failover"))
+    status.members.iter().filter(|m| m.role == Role::Standby && !m.tags.contains_key("no_failover"))
 }
 
 fn plan(server: Option<&UnmanagedServer>, status: &Status) -> Vec<String> {

@@ -109,6 +109,10 @@ async fn wait_for_restart(client: &Client, mut seen: u64, json: bool) -> Result<
 
 /// The member's name, if the event reports a completed restart.
 fn restarted_member(entry: &HistoryEntry) -> Option<String> {
+    if entry.restarted.is_some() {
+        return entry.restarted.clone();
+    }
+    // Agents up to release 0.3.0 send only the text.
     let name = entry.what.strip_prefix("the server of ")?.split(' ').next()?;
     let node = NodeId::new(name).ok()?;
     (entry.what == Reason::Restarted(node).to_string()).then(|| name.to_string())

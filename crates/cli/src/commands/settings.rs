@@ -182,6 +182,15 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Applies `change` to the current settings.
+pub async fn update(client: &Client, change: impl FnOnce(&mut Settings)) -> Result<SettingsOutcome> {
+    let now = client.best(endpoints::show_settings(), |d| d.since).await?;
+    let mut wanted = now.settings.clone();
+    change(&mut wanted);
+    check_level(&now, &wanted)?;
+    Ok(put(client, wanted, &now, ChangeArgs { dry_run: false }).await?)
+}
+
 fn on_or_off(text: &str) -> Result<bool, &'static str> {
     settings::value::boolean(text).ok_or("expected 'on' or 'off'")
 }
@@ -292,6 +301,9 @@ async fn lines(
                 let end = lines.iter().position(|l| l == CATCH_ALL_OFF).unwrap_or(lines.len());
                 let at = if *first { 0 } else { end };
                 warning = hba::shadowed(&lines[..at], &line).filter(|_| file == AuthFileKind::Hba);
+                if warning.is_none() && file == AuthFileKind::Hba {
+                    warning = hba::lockout(client, &line).await;
+                }
                 lines.insert(at, line);
             } else if *first && lines.first() != Some(&line) {
                 bail!(

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use api::requests::{CommandOutcome, SwitchoverBody, TagsBody};
 use api::status::MemberStatus;
+use api::status::{Activity, Role};
 use api::{Client, ClientError, Status, endpoints};
 use cluster::NodeId;
 
@@ -95,12 +96,11 @@ fn render(first: &[MemberStatus], second: &[MemberStatus]) -> String {
     for (site, members) in [("first", first), ("second", second)] {
         rows.extend(members.iter().map(|m| {
             let lag = match m.lag_bytes {
-                _ if m.role == "leader" => String::new(),
+                _ if m.role == Role::Leader => String::new(),
                 None => "unknown".into(),
                 Some(bytes) => format!("{bytes} bytes, {} ms", m.replay_lag_ms.unwrap_or_default()),
             };
-            let role = if m.role == "leader" { "primary" } else { m.role.as_str() };
-            vec![site.into(), m.name.clone(), role.into(), m.state.clone(), lag]
+            vec![site.into(), m.name.clone(), output::summary::role(m), m.state.to_string(), lag]
         }));
     }
     output::table(&rows)
@@ -197,7 +197,9 @@ fn is_first_site(status: &Status, to: &[String]) -> bool {
 
 /// Why `site` cannot become the first site. `needed` counts the primary and its synchronous standbys.
 fn ineligibility(site: &[MemberStatus], needed: usize, across_zones: bool) -> Option<String> {
-    let streams = |m: &&MemberStatus| m.role == "leader" || m.role == "standby" && m.state == "streaming";
+    let streams = |m: &&MemberStatus| {
+        m.role == Role::Leader || m.role == Role::Standby && m.state == Activity::Streaming
+    };
     let willing =
         |m: &&MemberStatus| !m.maintenance && ["no_sync", "delay_s"].iter().all(|t| !m.tags.contains_key(*t));
     let able: Vec<&MemberStatus> = site.iter().filter(streams).filter(willing).collect();
@@ -218,7 +220,7 @@ fn ineligibility(site: &[MemberStatus], needed: usize, across_zones: bool) -> Op
 
 /// Switches over to a member of `second`, unless one is already the primary.
 async fn switch_over_to(client: &Client, before: &Status, second: &[MemberStatus]) -> Result<CommandOutcome> {
-    if let Some(m) = second.iter().find(|m| m.role == "leader") {
+    if let Some(m) = second.iter().find(|m| m.role == Role::Leader) {
         let said = format!("{} is already the primary", m.name);
         return Ok(CommandOutcome { said, term: before.term, dry_run: false, changed: false, warning: None });
     }
@@ -271,8 +273,8 @@ mod tests {
         let tags = tags.iter().map(|(tag, value)| (tag.to_string(), value.to_string())).collect();
         MemberStatus {
             name: name.into(),
-            role: "standby".into(),
-            state: "streaming".into(),
+            role: Role::Standby,
+            state: Activity::Streaming,
             tags,
             ..Default::default()
         }

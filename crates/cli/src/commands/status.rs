@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use api::Status;
 use api::status::ANY_STANDBY;
+use api::status::Role;
 use itertools::Itertools;
 
 use crate::globals::Globals;
@@ -55,6 +56,9 @@ fn render(s: &Status, clock: &Clock, width: usize) -> String {
         out.extend(output::wrap(&format!("! {}", what.as_ref().unwrap_or(&advice)), width));
         out.extend(what.iter().flat_map(|_| indented(&advice, width)));
     }
+    if let hidden @ 1.. = s.accepted.iter().filter(|accepted| accepted.problem.is_some()).count() {
+        out.push(format!("Accepted problems: {hidden}; see 'tanist problem list'."));
+    }
     out.push(String::new());
     out.push(members(s));
     let pinned = s.member_proxies.iter().filter_map(summary::member_pins);
@@ -76,16 +80,16 @@ fn members(s: &Status) -> String {
     // Versions are shown only if they differ, as during an upgrade.
     let differ = !s.members.iter().map(|m| &m.build).filter(|b| !b.is_empty()).all_equal();
     for m in &s.members {
-        let follows = m.role == "standby" || m.role == "wal-witness";
+        let follows = m.role.receives_wal();
         let known = |text: Option<String>| text.unwrap_or("-".to_string());
         let lag = if follows { known(m.lag_bytes.map(output::bytes)) } else { String::new() };
         let behind =
-            if m.role == "standby" { known(m.replay_lag_ms.map(output::span)) } else { String::new() };
+            if m.role == Role::Standby { known(m.replay_lag_ms.map(output::span)) } else { String::new() };
         let build = if differ && !m.build.is_empty() { format!("Tanist {}", m.build) } else { String::new() };
         let doing = m.progress.clone().or_else(|| m.trouble.clone()).unwrap_or_else(|| m.note.clone());
         let doing = [build, doing].into_iter().filter(|t| !t.is_empty()).join(", ");
         let acks = if m.sync { "yes" } else { "" };
-        let (role, state) = (summary::role(m).to_string(), m.state.clone());
+        let (role, state) = (summary::role(m), m.state.to_string());
         let or_dash = |text: String, none: &str| if text == none { "-".to_string() } else { text };
         let (timeline, lsn) = (or_dash(m.timeline.to_string(), "0"), or_dash(m.lsn.clone(), "0/0"));
         rows.push(vec![m.name.clone(), role, state, timeline, lsn, lag, behind, acks.into(), doing]);

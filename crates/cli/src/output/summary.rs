@@ -3,9 +3,10 @@
 use api::Status;
 use api::operations::{PlanStatus, RunningOperation};
 use api::proxies::{MemberProxy, ProxyStatus};
-use api::requests::Problem;
-use api::standby::SourceStatus;
 use api::status::MemberStatus;
+use api::status::SourceStatus;
+use api::status::{Activity, Role};
+use cluster::Problem;
 use cluster::operation::OperationKind;
 
 use crate::output::{Clock, sentence};
@@ -29,7 +30,9 @@ pub fn headline(s: &Status, clock: &Clock) -> String {
         (Some(who), "open") if s.rds.is_some() => {
             format!("Not confirmed writable by the observers. {}.", leads(who))
         }
-        (Some(who), "open") if s.members.iter().any(|m| m.name == who && m.state == "unreachable") => {
+        (Some(who), "open")
+            if s.members.iter().any(|m| m.name == who && m.state == Activity::Unreachable) =>
+        {
             format!("Not known to be writable: the primary's agent is unreachable. {}.", leads(who))
         }
         (Some(who), "open") if s.problems.iter().any(|p| p.code == UNACKNOWLEDGED) => {
@@ -131,8 +134,8 @@ fn progress(operation: &RunningOperation) -> String {
 }
 
 /// A member's role for display. The API calls the primary `leader`.
-pub fn role(member: &MemberStatus) -> &str {
-    if member.role == "leader" { "primary" } else { &member.role }
+pub fn role(member: &MemberStatus) -> String {
+    if member.role == Role::Leader { "primary".into() } else { member.role.to_string() }
 }
 
 /// One line with a proxy's address and client counts.
@@ -177,10 +180,10 @@ mod tests {
         let plain = |_: &mut Status| {};
         let deaf = |s: &mut Status| {
             s.members =
-                vec![MemberStatus { name: "n2".into(), state: "unreachable".into(), ..Default::default() }];
+                vec![MemberStatus { name: "n2".into(), state: Activity::Unreachable, ..Default::default() }];
         };
         let alone = |s: &mut Status| {
-            s.problems = vec![Problem { code: "TAN0626".into(), what: String::new(), advice: String::new() }];
+            s.problems = vec![Problem::new("TAN0626", "", "")];
         };
         let n2 = Some("n2");
         assert_eq!(
@@ -194,7 +197,8 @@ mod tests {
         assert!(headline_of(false, "open", n2, alone).starts_with("Not writable: too few synchronous"));
         assert!(headline_of(false, "open", n2, plain).contains("is not accepting writes. Primary n2"));
         let left = |s: &mut Status| {
-            let member = |state: &str| MemberStatus { state: state.into(), ..Default::default() };
+            let member =
+                |state: &str| MemberStatus { state: crate::fixtures::word(state), ..Default::default() };
             s.members = ["running", "unreachable", "unreachable"].map(member).into();
         };
         assert!(headline_of(false, "open", n2, left).contains("; only 1 of 3 voting members are reachable."));

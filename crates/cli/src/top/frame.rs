@@ -4,7 +4,7 @@
 //! small window drops the later sections first. Unknown values appear as `-`.
 
 use api::Status;
-use api::requests::Problem;
+use cluster::Problem;
 use ratatui::buffer::{Buffer, Cell};
 use ratatui::layout::Rect;
 use ratatui::text::{Line, Text};

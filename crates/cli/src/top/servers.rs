@@ -2,6 +2,7 @@
 
 use api::Status;
 use api::status::MemberStatus;
+use api::status::{Activity, Role};
 use ratatui::style::Style;
 use ratatui::text::Line;
 
@@ -29,11 +30,11 @@ struct Columns {
 
 /// A heading and a row for each member.
 pub fn table(state: &TopState, status: &Status, width: usize, compaction: u8) -> Vec<Line<'static>> {
-    let widest = |word: fn(&MemberStatus) -> &str| {
+    let widest = |word: fn(&MemberStatus) -> String| {
         status.members.iter().map(|m| word(m).chars().count()).max().unwrap_or(0)
     };
     let columns = Columns {
-        name: widest(|m| m.name.as_str()).clamp(6, NAME_MAX),
+        name: widest(|m| m.name.clone()).clamp(6, NAME_MAX),
         role: widest(summary::role).max(7),
         width,
     };
@@ -88,17 +89,17 @@ fn heading(c: &Columns) -> Line<'static> {
 }
 
 fn row(state: &TopState, c: &Columns, m: &MemberStatus) -> Line<'static> {
-    let leads = m.role == "leader";
+    let leads = m.role == Role::Leader;
     let style = if leads { STRONG } else { PLAIN };
     let mark = if leads { " > " } else { "   " };
-    let line = styled(mark, ACCENT).cell(&m.name, c.name, style).cell(summary::role(m), c.role, style);
-    let line = line.cell(&m.state, 11, style);
+    let line = styled(mark, ACCENT).cell(&m.name, c.name, style).cell(&summary::role(m), c.role, style);
+    let line = line.cell(&m.state.to_string(), 11, style);
     // Progress or an error replaces the lag columns, which mean little in those states.
     if let Some(busy) = m.progress.as_ref().or(m.trouble.as_ref()) {
         return line.append(&format!(" {busy}"), PLAIN);
     }
-    let stands_by = m.role == "standby" || m.role == "wal-witness";
-    let lag = m.lag_bytes.filter(|_| m.state != "unreachable");
+    let stands_by = m.role.receives_wal();
+    let lag = m.lag_bytes.filter(|_| m.state != Activity::Unreachable);
     let known =
         |text: Option<String>| if stands_by { text.unwrap_or("-".to_string()) } else { String::new() };
     let mut line = line.number(&known(lag.map(output::bytes)), 8, style);
@@ -106,7 +107,7 @@ fn row(state: &TopState, c: &Columns, m: &MemberStatus) -> Line<'static> {
         line = line.cell(&bar(lag.filter(|_| stands_by), state.ascii_only), BAR, ACCENT);
     }
     let behind = m.replay_lag_ms.filter(|_| lag.is_some()).map(output::span);
-    let behind = if m.role == "standby" { known(behind) } else { String::new() };
+    let behind = if m.role == Role::Standby { known(behind) } else { String::new() };
     line = line.number(&behind, 8, style);
     if c.width >= WITH_BAR {
         line = line.cell(if m.sync { "yes" } else { "" }, 4, style);

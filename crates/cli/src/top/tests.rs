@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use api::Status;
 use api::node_stats::{NodeStats, ServerStats};
+use api::status::Activity;
 use ratatui::buffer::Buffer;
 
 use super::frame::{frame, text};
@@ -91,7 +92,7 @@ fn columns_do_not_shift_when_values_change() {
     let (before, mut busy) = (healthy(), healthy());
     busy.members[0].lag_bytes = Some(900_000_000);
     busy.members[0].replay_lag_ms = Some(59_000);
-    busy.members[2].state = "unreachable".into();
+    busy.members[2].state = Activity::Unreachable;
     let column = |status| {
         let said = drawn(&state(status), 80, 24);
         let row = said.lines().find(|l| l.contains(" n1 ") && l.contains("streaming")).unwrap().to_string();

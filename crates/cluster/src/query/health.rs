@@ -9,12 +9,14 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use crate::Reason;
+use crate::command::Trigger;
 use crate::protocol::election::Phase;
 use crate::protocol::sync_rule::SyncRule;
 use crate::query::write_check::WRITE_FAILURE;
-use crate::report::{LeaderReport, Report, ReportedProblem, ServerState, StandbyProgress, VolumeContents};
+use crate::report::{LeaderReport, Report, ServerState, StandbyProgress, VolumeContents};
 use crate::state::ClusterState;
-use crate::types::{Lsn, MemberId, NodeId, Time};
+use crate::types::{Lsn, MemberId, NodeId, Problem, Time};
 
 /// A WAL position that should advance counts as stalled after this long. Servers are probed every 750 ms.
 pub const STALL_LIMIT: Duration = Duration::from_secs(5);
@@ -95,14 +97,25 @@ pub fn missing_acknowledgements(state: &ClusterState, leading: &LeaderReport) ->
     ))
 }
 
+impl ClusterState {
+    /// Whether the current term followed a primary that did not hand over.
+    #[must_use]
+    pub fn term_began_with_failover(&self) -> bool {
+        let mut events = self.history.iter().rev().take_while(|event| event.term == self.leadership.term);
+        events.any(|event| {
+            matches!(&event.reason, Reason::TermBegan { trigger, old_leader: Some(_) }
+                if !matches!(trigger, Trigger::HandedOver { .. }))
+        })
+    }
+}
+
 /// Why a new client cannot commit on the primary whose agent sent `report`.
 #[must_use]
-pub fn write_failure(report: &Report) -> Option<ReportedProblem> {
+pub fn write_failure(report: &Report) -> Option<Problem> {
     let volume = report.volumes.iter().find(|v| v.is_failure() && v.contents == VolumeContents::Database);
-    let of_volume = volume.map(|fault| ReportedProblem {
-        code: WRITE_FAILURE.into(),
-        what: format!("the primary cannot store new data: {fault}"),
-        advice: "repair the volume; a failover follows only if a standby's volumes are in order".into(),
+    let of_volume = volume.map(|fault| {
+        let advice = "repair the volume; a failover follows only if a standby's volumes are in order";
+        Problem::new(WRITE_FAILURE, format!("the primary cannot store new data: {fault}"), advice)
     });
     of_volume.or_else(|| report.server.as_ref()?.write_failure.as_deref().cloned())
 }

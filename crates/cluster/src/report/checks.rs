@@ -7,24 +7,19 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A problem as `status` shows it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReportedProblem {
-    /// The error code.
-    pub code: String,
-    /// A description of the problem and its cause.
-    pub what: String,
-    /// The remedy.
-    pub advice: String,
-}
+use crate::types::Problem;
+use crate::types::problem::in_report;
 
-/// The result of the periodic run of `doctor`'s critical checks.
+/// The result of the checks that an agent runs every few seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Checkup {
     /// The checks that failed.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub problems: Vec<ReportedProblem>,
+    #[serde(skip_serializing_if = "Vec::is_empty", serialize_with = "in_report::list")]
+    pub problems: Vec<Problem>,
+    /// The newest result of the costly checks that the sender knows. All members keep it, so that it outlasts a failover.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub examination: Option<Examination>,
     /// The running and the configured value of each parameter in `policy::LIMITS`. The primary's agent
     /// compares these values.
     pub limits: BTreeMap<String, (u32, u32)>,
@@ -46,6 +41,24 @@ pub struct Checkup {
     /// The version of the C library, if a database sorts with it and PostgreSQL does not record it (13 and 14).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub libc_version: Option<String>,
+}
+
+/// The result of the checks that need the facts of several members, which one agent collects now and then.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Examination {
+    /// Increases with each change of the result.
+    pub sequence: u64,
+    #[serde(serialize_with = "in_report::list")]
+    pub problems: Vec<Problem>,
+}
+
+/// A period in which one member did not see the cluster accept writes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outage {
+    pub lasted_ms: u64,
+    /// The first cause; `None` if the member was down at the beginning.
+    pub why: Option<String>,
 }
 
 /// A volume that does not work, or is about to fill up.

@@ -2,25 +2,29 @@
 
 use std::collections::BTreeMap;
 
-use crate::facts::names;
-use crate::{ClusterFacts, Finding};
+use crate::{ClusterFacts, finding};
+use api::units::names;
+use cluster::Problem;
 
 /// Reports agents that accept the API token without TLS, or cannot use a configured certificate or token
 /// file.
-pub fn unprotected(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn unprotected(facts: &ClusterFacts) -> Vec<Problem> {
     let unusable = facts.hosts.iter().filter_map(|(name, host)| {
         let why = host.checkup.file_problem.as_ref()?;
-        Some(Finding::warning(
-            "TAN0679",
-            format!("the agent of {name} cannot use a certificate or token file ({why})"),
-            "Clients that depend on that certificate or token may be refused.",
-            "correct the file; the agent reloads it within seconds",
-        ))
+        Some(
+            finding::warning(
+                "TAN0679",
+                format!("the agent of {name} cannot use a certificate or token file ({why})"),
+                "Clients that depend on that certificate or token may be refused.",
+                "correct the file; the agent reloads it within seconds",
+            )
+            .on(name),
+        )
     });
     let plain: Vec<&String> =
         facts.hosts.iter().filter(|(_, h)| h.checkup.plain_tokens).map(|(n, _)| n).collect();
     let plain = (!plain.is_empty()).then(|| {
-        Finding::info(
+        finding::info(
             "TAN0677",
             format!("the API of {} accepts tokens over plain HTTP", names(&plain)),
             "A script or an older client can send the cluster's token over the network unencrypted.",
@@ -30,7 +34,7 @@ pub fn unprotected(facts: &ClusterFacts) -> Vec<Finding> {
     unusable.chain(plain).chain(differing_client_ca(facts)).collect()
 }
 
-fn differing_client_ca(facts: &ClusterFacts) -> Option<Finding> {
+fn differing_client_ca(facts: &ClusterFacts) -> Option<Problem> {
     let mut groups = BTreeMap::<_, Vec<&String>>::new();
     for (name, host) in &facts.hosts {
         if let Some(digest) = &host.checkup.client_ca_digest {
@@ -39,7 +43,7 @@ fn differing_client_ca(facts: &ClusterFacts) -> Option<Finding> {
     }
     let groups: Vec<String> = groups.values().map(|group| names(group)).collect();
     (groups.len() > 1).then(|| {
-        Finding::warning(
+        finding::warning(
             "TAN0786",
             format!("the client CA or revocation list differs between members: {}", groups.join(" versus ")),
             "One member may accept a certificate that the others refuse, such as a revoked one.",

@@ -1,14 +1,15 @@
 //! Checks that WAL archiving is enabled, works, and would continue after a failover.
 
 use crate::facts::MemberFacts;
-use crate::{ClusterFacts, Finding};
+use crate::{ClusterFacts, finding};
+use cluster::Problem;
 
 fn archives(m: &MemberFacts<'_>) -> bool {
     m.next("archive_mode").is_some_and(|v| !matches!(v.as_str(), "off" | "false" | "no" | "0"))
 }
 
 /// Reports a primary that cannot archive, so that WAL accumulates on its disk.
-pub fn failing(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn failing(facts: &ClusterFacts) -> Vec<Problem> {
     let Some(leader) = facts.leader().filter(archives) else { return Vec::new() };
     let archiver = &leader.server.archiver;
     let (what, fix) = if !archiver.has_command {
@@ -29,18 +30,18 @@ pub fn failing(facts: &ClusterFacts) -> Vec<Finding> {
         "WAL is retained until it is archived, so the disk of {} will fill up and writes will stop.",
         leader.name
     );
-    vec![Finding::warning("TAN0772", what, then, fix)]
+    vec![finding::warning("TAN0772", what, then, fix).on(leader.name)]
 }
 
 /// Reports standbys that would not archive WAL after their promotion.
-pub fn stops_after_failover(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn stops_after_failover(facts: &ClusterFacts) -> Vec<Problem> {
     let Some(leader) = facts.leader().filter(archives) else { return Vec::new() };
     let silent = |m: &MemberFacts<'_>| {
         !archives(m) || (leader.server.archiver.has_command && !m.server.archiver.has_command)
     };
     let finding = |m: MemberFacts<'_>| {
         let lacks = if archives(&m) { "no archive_command" } else { "archive_mode = off" };
-        Finding::warning(
+        finding::warning(
             "TAN0773",
             format!("{} archives WAL, but {} has {lacks}", leader.name, m.name),
             format!(
@@ -52,14 +53,15 @@ pub fn stops_after_failover(facts: &ClusterFacts) -> Vec<Finding> {
                 m.name, leader.name
             ),
         )
+        .on(m.name)
     };
     facts.standbys().filter(silent).map(finding).collect()
 }
 
 /// Reports disabled archiving as information only, because it may be intended.
-pub fn disabled(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn disabled(facts: &ClusterFacts) -> Vec<Problem> {
     let Some(leader) = facts.leader().filter(|m| !archives(m)) else { return Vec::new() };
-    vec![Finding::info(
+    vec![finding::info(
         "TAN0774",
         format!("WAL archiving is disabled on {}", leader.name),
         "Failover does not need an archive, but replication does not protect against accidental deletion.",
@@ -100,6 +102,6 @@ mod tests {
             |f| f.set("n1", "archive_mode", "off"),
             |f| f.set("n1", "archive_mode", "on"),
         );
-        assert_eq!(found[0].level, crate::Severity::Info);
+        assert_eq!(found[0].severity, crate::Severity::Info);
     }
 }

@@ -1,9 +1,10 @@
 //! Checks the backup repository, using a fresh listing from each data member.
 
-use crate::{ClusterFacts, Finding};
+use crate::{ClusterFacts, finding};
+use cluster::Problem;
 
 /// Reports a broken backup chain: recovery cannot reach the newest archived WAL from any backup.
-pub fn chain(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn chain(facts: &ClusterFacts) -> Vec<Problem> {
     if facts.before.backups.as_ref().is_some_and(|backups| backups.awaits_upgrade_backup) {
         return Vec::new();
     }
@@ -11,13 +12,13 @@ pub fn chain(facts: &ClusterFacts) -> Vec<Finding> {
     let finding = |why: &str| {
         let problem = assess::broken_chain(why);
         let then = "Recent commits cannot be restored from the repository.";
-        Finding::warning(&problem.code, &problem.what, then, &problem.advice)
+        finding::warning(&problem.code, &problem.what, then, &problem.advice)
     };
     broken.into_iter().map(finding).collect()
 }
 
 /// Members that cannot read the repository, or read a different one, such as an empty mount point.
-pub fn access(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn access(facts: &ClusterFacts) -> Vec<Problem> {
     let reference = facts.repository().filter(|(_, list)| !list.backups.is_empty());
     let findings = facts.hosts.iter().filter_map(|(name, host)| {
         let what = match host.repository.as_ref()? {
@@ -32,14 +33,14 @@ pub fn access(facts: &ClusterFacts) -> Vec<Finding> {
                 format!("{name} sees none of the backups that {other} sees in the repository")
             }
         };
-        Some(Finding::warning(
+        Some(finding::warning(
             "TAN1077",
             what,
             format!("While {name} is the primary, backups fail and unarchived WAL fills its disk."),
             format!(
                 "on {name}, check pgBackRest, the repository's mount or endpoint, and backup.credentials_file"
             ),
-        ))
+        ).on(name))
     });
     findings.collect()
 }
@@ -68,7 +69,7 @@ mod tests {
 
     fn codes(facts: &ClusterFacts) -> String {
         let findings = examine(facts).findings;
-        assert!(findings.iter().all(|f| f.level == Severity::Warning), "{findings:?}");
+        assert!(findings.iter().all(|f| f.severity == Severity::Warning), "{findings:?}");
         findings.into_iter().map(|f| f.code).collect::<Vec<_>>().join(" ")
     }
 

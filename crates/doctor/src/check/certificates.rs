@@ -3,8 +3,9 @@
 use api::diagnostics::Diagnostics;
 use api::units::span;
 
-use crate::facts::names;
-use crate::{ClusterFacts, Finding, HostFacts, Severity};
+use crate::{ClusterFacts, HostFacts, finding};
+use api::units::names;
+use cluster::{Problem, Severity};
 
 const MONTH_MS: u64 = 30 * 86_400_000;
 const WEEK_MS: u64 = 7 * 86_400_000;
@@ -13,20 +14,18 @@ const WEEK_MS: u64 = 7 * 86_400_000;
 pub const EXPIRING: &str = "TAN0776";
 
 /// Reports certificates and revocation lists that expire soon.
-pub fn expiring(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn expiring(facts: &ClusterFacts) -> Vec<Problem> {
     let mut all = of_members(facts);
     for (name, HostFacts { checkup, .. }) in &facts.hosts {
         for file in checkup.expiries.iter().filter(|file| !file.setting.starts_with("tls.")) {
             let Some(warning) = file.warning(checkup.answered_ms) else { continue };
             let level = severity(file.ends_ms.saturating_sub(checkup.answered_ms));
             let then = "Connections that depend on this file fail after it has expired.";
-            all.push(Finding::new(
-                EXPIRING,
-                level,
-                format!("on {name}, {warning}"),
-                then,
-                "replace the file",
-            ));
+            all.push(
+                finding::new(EXPIRING, level, format!("on {name}, {warning}"), then, "replace the file")
+                    .on(name)
+                    .about("setting", &file.setting),
+            );
         }
     }
     all
@@ -37,7 +36,7 @@ fn severity(left_ms: u64) -> Severity {
 }
 
 /// Reports members whose own certificate, or its CA, expires within 30 days.
-fn of_members(facts: &ClusterFacts) -> Vec<Finding> {
+fn of_members(facts: &ClusterFacts) -> Vec<Problem> {
     let finding = |(name, host): (&String, &HostFacts)| {
         let left = host.checkup.certificate_ends_ms?.saturating_sub(host.checkup.answered_ms);
         let when = if left == 0 { "has expired".to_string() } else { format!("expires in {}", span(left)) };
@@ -51,7 +50,7 @@ fn of_members(facts: &ClusterFacts) -> Vec<Finding> {
         };
         let fix = fix + "; with an external CA, install new certificate files";
         (left < MONTH_MS).then(|| {
-            Finding::new(
+            finding::new(
                 EXPIRING,
                 severity(left),
                 format!("the certificate of {name} or of its CA {when}"),
@@ -61,32 +60,39 @@ fn of_members(facts: &ClusterFacts) -> Vec<Finding> {
                 ),
                 fix,
             )
+            .on(name)
         })
     };
     facts.hosts.iter().filter_map(finding).collect()
 }
 
 /// Reports an incomplete rotation, during which the old credentials still grant access.
-pub fn incomplete_rotation(facts: &ClusterFacts) -> Vec<Finding> {
-    let finding = |is_half_way: &dyn Fn(&Diagnostics) -> bool, old: &str, fix: &str| {
+pub fn incomplete_rotation(facts: &ClusterFacts) -> Vec<Problem> {
+    let finding = |is_half_way: &dyn Fn(&Diagnostics) -> bool, kind: &str, old: &str, fix: &str| {
         let hosts = facts.hosts.iter().filter(|(_, host)| is_half_way(&host.checkup));
         let hosts: Vec<&str> = hosts.map(|(name, _)| name.as_str()).collect();
         (!hosts.is_empty()).then(|| {
             let what = format!("a rotation is incomplete: {old} still accepted on {}", names(&hosts));
-            Finding::warning("TAN0784", what, "The credentials being replaced still grant access.", fix)
+            finding::warning("TAN0784", what, "The credentials being replaced still grant access.", fix)
+                .about("rotation", kind)
         })
     };
     // If no member has a CA key, the CAs are external, and trusting several may be intended.
     let is_ours = facts.hosts.values().any(|host| host.checkup.authorities.values().any(|signs| *signs));
     let authority = finding(
         &|c| is_ours && c.authorities.len() > 1,
+        "ca",
         "the old CA is",
         "issue new files for each standalone proxy with 'tanist certs proxy NAME', then run 'tanist \
          certs rotate --finish'",
     );
     let old = "the old passwords and the old token are";
-    let secrets =
-        finding(&|c| c.replaces_secrets, old, "run 'tanist certs rotate --secrets' to resume the rotation");
+    let secrets = finding(
+        &|c| c.replaces_secrets,
+        "secrets",
+        old,
+        "run 'tanist certs rotate --secrets' to resume the rotation",
+    );
     authority.into_iter().chain(secrets).collect()
 }
 
@@ -105,8 +111,8 @@ mod tests {
             f.host("n3").checkup.replaces_secrets = half_way;
         };
         let found = fires(incomplete_rotation, "TAN0784", |f| set(f, true), |f| set(f, false));
-        assert!(found[0].what.ends_with("n2") && found[0].fix.contains("--finish"), "{found:?}");
-        assert!(found[1].what.ends_with("n3") && found[1].fix.contains("--secrets"), "{found:?}");
+        assert!(found[0].what.ends_with("n2") && found[0].advice.contains("--finish"), "{found:?}");
+        assert!(found[1].what.ends_with("n3") && found[1].advice.contains("--secrets"), "{found:?}");
     }
 
     #[test]
@@ -121,7 +127,10 @@ mod tests {
             };
             facts.host("n2").checkup.expiries = vec![file];
             assert_eq!(
-                crate::examine_hosts(&facts).filter(|found| found.what.contains("api.cert")).count(),
+                crate::unattended::regular(&facts)
+                    .iter()
+                    .filter(|found| found.what.contains("api.cert"))
+                    .count(),
                 count
             );
         }
@@ -135,7 +144,7 @@ mod tests {
         };
         for (days, level) in [(20, Severity::Warning), (3, Severity::Critical), (0, Severity::Critical)] {
             let found = fires(expiring, "TAN0776", |f| ends(f, days), |f| ends(f, 365));
-            assert_eq!((found[0].level, found[0].fix.contains("--renew")), (level, days == 0));
+            assert_eq!((found[0].severity, found[0].advice.contains("--renew")), (level, days == 0));
         }
     }
 }

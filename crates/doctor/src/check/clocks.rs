@@ -5,7 +5,8 @@
 
 use api::units::span;
 
-use crate::{ClusterFacts, Finding, HostFacts};
+use crate::{ClusterFacts, HostFacts, finding};
+use cluster::Problem;
 
 const APART_MS_MIN: i64 = 1_000;
 
@@ -18,7 +19,7 @@ fn ahead(host: &HostFacts) -> Option<(i64, i64)> {
 }
 
 /// Reports members whose clock differs from the primary's.
-pub fn skewed(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn skewed(facts: &ClusterFacts) -> Vec<Problem> {
     let leader = facts.hosts.iter().find(|(name, _)| facts.is_primary(name)).or(facts.hosts.iter().next());
     let Some((leader, Some((base, doubt)))) = leader.map(|(name, host)| (name, ahead(host))) else {
         return Vec::new();
@@ -28,7 +29,7 @@ pub fn skewed(facts: &ClusterFacts) -> Vec<Finding> {
         let surely = (own - base).abs() - doubt - own_doubt;
         let way = if own > base { "ahead of" } else { "behind" };
         (surely >= APART_MS_MIN).then(|| {
-            Finding::warning(
+            finding::warning(
                 "TAN0771",
                 format!(
                     "the clock of {name} is {} {way} that of {leader}",
@@ -43,6 +44,7 @@ pub fn skewed(facts: &ClusterFacts) -> Vec<Finding> {
                      tracking'"
                 ),
             )
+            .on(name)
         })
     };
     facts.hosts.iter().filter_map(finding).collect()

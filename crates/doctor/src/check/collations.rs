@@ -6,9 +6,10 @@ use cluster::postgres_version::Version;
 
 use crate::facts::MemberFacts;
 use crate::finding::identifier;
-use crate::{ClusterFacts, Finding};
+use crate::{ClusterFacts, finding};
+use cluster::Problem;
 
-pub const MISMATCH: &str = "TAN0767";
+const MISMATCH: &str = "TAN0767";
 
 /// Reindexes only user tables. Before PostgreSQL 16, `REINDEX DATABASE` also locks the system catalogs, which
 /// blocks logins and can deadlock. Catalog indexes do not depend on a collation version.
@@ -17,7 +18,7 @@ const REINDEX_USER_TABLES: &str = "DO $$ DECLARE t regclass; BEGIN FOR t IN SELE
     LOOP EXECUTE format('REINDEX TABLE %s', t); COMMIT; END LOOP; END $$";
 
 /// Reports databases whose recorded collation version differs from that of a member's libraries.
-pub fn changed(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn changed(facts: &ClusterFacts) -> Vec<Problem> {
     let leader = facts.leader();
     // A mismatch on the primary is reported only there, because its fix replicates to the standbys.
     let at_leader = |database: &str, c: &Collation| {
@@ -39,7 +40,7 @@ pub fn changed(facts: &ClusterFacts) -> Vec<Finding> {
 
 /// Reports the primary's mismatches for `status`, which shows no shell command. The fix therefore has the SQL
 /// statements, and rebuilds only the affected indexes if all of them are known.
-pub fn on_primary(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn on_primary(facts: &ClusterFacts) -> Vec<Problem> {
     let Some(leader) = facts.leader() else { return Vec::new() };
     let mut found = Vec::new();
     for d in leader.server.databases.iter().filter(|d| !d.collations.is_empty()) {
@@ -50,7 +51,7 @@ pub fn on_primary(facts: &ClusterFacts) -> Vec<Finding> {
         };
         statements.extend(refresh_versions(d));
         let fix = format!("in database {} on the primary, run: {}", d.name, statements.join("; "));
-        found.push(Finding::critical(MISMATCH, describe(d), "", fix));
+        found.push(finding::critical(MISMATCH, describe(d), "", fix).about("database", &d.name));
     }
     found
 }
@@ -59,16 +60,17 @@ fn named(c: &Collation) -> &str {
     if c.name.is_empty() { "the default collation" } else { &c.name }
 }
 
-fn primary_mismatch(leader: &MemberFacts<'_>, d: &DatabaseDiagnostics) -> Finding {
+fn primary_mismatch(leader: &MemberFacts<'_>, d: &DatabaseDiagnostics) -> Problem {
     let mut statements = vec![reindex_database(leader, d)];
     statements.extend(refresh_versions(d));
-    Finding::critical(
+    finding::critical(
         MISMATCH,
         describe(d),
         "Index scans on text columns may already miss rows on every member.",
         "reindex the database, which locks each index while it is rebuilt, then refresh the \
          collation versions",
     )
+    .about("database", &d.name)
     .run(leader.name, leader.sql(&d.name, &statements))
 }
 
@@ -100,8 +102,8 @@ fn refresh_versions(d: &DatabaseDiagnostics) -> impl Iterator<Item = String> {
     })
 }
 
-fn standby_mismatch(m: &MemberFacts<'_>, d: &DatabaseDiagnostics, c: &Collation) -> Finding {
-    Finding::critical(
+fn standby_mismatch(m: &MemberFacts<'_>, d: &DatabaseDiagnostics, c: &Collation) -> Problem {
+    finding::critical(
         MISMATCH,
         format!(
             "{} sorts text in database {} with version {} of {}, but the indexes were built with version {}",
@@ -117,6 +119,8 @@ fn standby_mismatch(m: &MemberFacts<'_>, d: &DatabaseDiagnostics, c: &Collation)
         ),
         format!("run the same operating system release on {} as on the primary", m.name),
     )
+    .on(m.name)
+    .about("database", &d.name)
 }
 
 #[cfg(test)]
@@ -142,8 +146,8 @@ mod tests {
             }
         };
         let found = fires(changed, "TAN0767", |f| all(f, vec![other()]), |f| all(f, Vec::new()));
-        assert_eq!((found.len(), found[0].on.as_deref()), (1, Some("n1")));
-        let command = found[0].command.as_ref().unwrap();
+        assert_eq!((found.len(), found[0].command.as_ref().map(|c| c.on.as_str())), (1, Some("n1")));
+        let command = &found[0].command.as_ref().unwrap().line;
         assert!(command.contains("REINDEX") && command.contains("REFRESH COLLATION VERSION"), "{command}");
     }
 
@@ -155,7 +159,7 @@ mod tests {
             database.collations.push(other());
             database.indexes.push("public.users_pkey".into());
             database.index_count = index_count;
-            on_primary(&facts).remove(0).fix
+            on_primary(&facts).remove(0).advice
         };
         let exact = "REINDEX INDEX public.users_pkey; ALTER DATABASE \"app\" REFRESH COLLATION VERSION";
         assert!(fix(Some(1)).ends_with(exact));

@@ -5,12 +5,13 @@ use api::diagnostics::{CommitOverride, Subscription};
 
 use crate::facts::MemberFacts;
 use crate::finding::identifier;
-use crate::{ClusterFacts, Finding};
+use crate::{ClusterFacts, finding};
+use cluster::Problem;
 
 const NAME: &str = "synchronous_commit";
 
 /// Roles, databases, subscriptions and members that have set `synchronous_commit` below `on`.
-pub fn weakened(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn weakened(facts: &ClusterFacts) -> Vec<Problem> {
     if facts.status.durability == "async" {
         return Vec::new();
     }
@@ -23,7 +24,7 @@ pub fn weakened(facts: &ClusterFacts) -> Vec<Finding> {
             .map(move |o| by_name(&leader, o))
     });
     let servers = facts.members().filter(|m| m.next(NAME).is_some_and(|v| weakens_commits(&v)));
-    let mut found: Vec<Finding> = named.chain(servers.map(|m| by_server(&m))).collect();
+    let mut found: Vec<Problem> = named.chain(servers.map(|m| by_server(&m))).collect();
     if let Some(leader) = facts.leader() {
         let weak = leader.server.subscriptions.iter().filter(|s| weakens_commits(&s.synchronous_commit));
         found.extend(weak.map(|subscription| by_subscription(&leader, subscription)));
@@ -37,7 +38,7 @@ pub fn weakens_commits(value: &str) -> bool {
     !matches!(value.to_ascii_lowercase().as_str(), "on" | "true" | "yes" | "1" | "remote_apply")
 }
 
-fn by_name(leader: &MemberFacts<'_>, found: &CommitOverride) -> Finding {
+fn by_name(leader: &MemberFacts<'_>, found: &CommitOverride) -> Problem {
     let CommitOverride { role, database, value } = found;
     let (who, statement) = match (role.as_str(), database.as_str()) {
         ("", "") => ("every role".to_string(), "ROLE ALL".to_string()),
@@ -48,36 +49,44 @@ fn by_name(leader: &MemberFacts<'_>, found: &CommitOverride) -> Finding {
             format!("ROLE {} IN DATABASE {}", identifier(role), identifier(database)),
         ),
     };
-    Finding::critical(
+    let (kind, name) = match (role.as_str(), database.as_str()) {
+        ("", "") => ("role", "*".to_string()),
+        ("", database) => ("database", database.to_string()),
+        (role, "") => ("role", role.to_string()),
+        (role, database) => ("role", format!("{role}@{database}")),
+    };
+    finding::critical(
         "TAN0760",
         format!("{who} has {NAME} = {value}"),
         "A failover can lose commits that were acknowledged to the affected sessions.",
         "reset synchronous_commit; the change applies to new sessions",
     )
+    .about(kind, name)
     .run(leader.name, leader.sql("postgres", &[format!("ALTER {statement} RESET {NAME}")]))
 }
 
-fn by_subscription(leader: &MemberFacts<'_>, subscription: &Subscription) -> Finding {
+fn by_subscription(leader: &MemberFacts<'_>, subscription: &Subscription) -> Problem {
     let Subscription { name, database, synchronous_commit } = subscription;
     let statement = format!("ALTER SUBSCRIPTION {} SET ({NAME} = on)", identifier(name));
-    Finding::warning(
+    finding::warning(
         "TAN0792",
         format!("subscription {name} in database {database} has {NAME} = {synchronous_commit}"),
         "A failover can lose changes that the subscription has confirmed, and the publisher does not send them again.",
         "set synchronous_commit = on for the subscription",
-    )
+    ).about("subscription", format!("{name}@{database}"))
     .run(leader.name, leader.sql(database, &[statement]))
 }
 
-fn by_server(m: &MemberFacts<'_>) -> Finding {
+fn by_server(m: &MemberFacts<'_>) -> Problem {
     let value = m.next(NAME).unwrap_or_default();
     let file = m.setting(NAME).map_or("", |s| &s.file);
-    let found = Finding::critical(
+    let found = finding::critical(
         "TAN0760",
         format!("{} has {NAME} = {value}, set in {file}", m.name),
         format!("While {} is the primary, a failover can lose acknowledged commits.", m.name),
         "reset synchronous_commit and reload the configuration",
-    );
+    )
+    .on(m.name);
     if m.has_override(NAME) { found.run(m.name, m.reset(NAME)) } else { found }
 }
 
@@ -102,14 +111,14 @@ mod tests {
                 |f| f.server("n1").commit_overrides.push(set.clone()),
                 |f| f.server("n1").commit_overrides[0].value = "remote_apply".to_string(),
             );
-            assert!(found[0].command.as_ref().unwrap().contains(statement), "{found:?}");
+            assert!(found[0].command.as_ref().unwrap().line.contains(statement), "{found:?}");
         }
     }
 
     #[test]
     fn weak_synchronous_commit_on_a_standby_is_reported() {
         let found = fires(weakened, "TAN0760", |f| f.set("n3", NAME, "local"), |f| f.set("n3", NAME, "on"));
-        assert_eq!(found[0].on.as_deref(), Some("n3"));
+        assert_eq!(found[0].command.as_ref().map(|c| c.on.as_str()), Some("n3"));
     }
 
     #[test]
@@ -124,7 +133,10 @@ mod tests {
             }
         };
         let found = fires(weakened, "TAN0792", with("off"), with("on"));
-        assert!(found[0].command.as_ref().unwrap().contains(r#"ALTER SUBSCRIPTION "feed""#), "{found:?}");
+        assert!(
+            found[0].command.as_ref().unwrap().line.contains(r#"ALTER SUBSCRIPTION "feed""#),
+            "{found:?}"
+        );
     }
 
     #[test]

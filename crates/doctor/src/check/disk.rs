@@ -5,7 +5,8 @@
 use api::units::bytes;
 
 use crate::facts::MemberFacts;
-use crate::{ClusterFacts, Finding, Severity};
+use crate::{ClusterFacts, finding};
+use cluster::{Problem, Severity};
 
 const KEEP: &str = "max_slot_wal_keep_size";
 const MB: u64 = 1 << 20;
@@ -13,11 +14,11 @@ const MB: u64 = 1 << 20;
 const KEEP_MB_MIN: u64 = 64;
 
 /// Reports members whose `pg_wal` may outgrow the free space.
-pub fn room(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn room(facts: &ClusterFacts) -> Vec<Problem> {
     facts.members().filter_map(|m| wal_space_finding(&m)).collect()
 }
 
-fn wal_space_finding(m: &MemberFacts<'_>) -> Option<Finding> {
+fn wal_space_finding(m: &MemberFacts<'_>) -> Option<Problem> {
     let free = m.checkup.free_bytes?;
     let interval = m.setting("max_wal_size")?.running.parse::<u64>().ok()? * MB;
     // Before PostgreSQL 13, `max_slot_wal_keep_size` does not exist and slots retain unlimited WAL.
@@ -61,7 +62,9 @@ fn wal_space_finding(m: &MemberFacts<'_>) -> Option<Finding> {
     };
     let then =
         format!("While another member is unreachable, the disk of {name} can fill up and stop PostgreSQL.");
-    let found = Finding::new("TAN0763", level, what, then, fix);
+    let found = finding::new("TAN0763", level, what, then, fix)
+        .on(name)
+        .about("wal", if level == Severity::Critical { "checkpoints" } else { "slots" });
     let fits = ((free + now) / 2).saturating_sub(interval) / MB;
     let can = m.setting(KEEP).is_some() && fits >= KEEP_MB_MIN && level != Severity::Critical;
     Some(if can { found.run(m.name, m.set(&format!("SET {KEEP} = '{fits}MB'"))) } else { found })
@@ -81,7 +84,7 @@ mod tests {
         let mut facts = crate::sample::healthy();
         facts.server("n1").settings.remove(KEEP);
         let found = room(&facts);
-        assert!(found[0].level == Severity::Info && !format!("{found:?}").contains(KEEP), "{found:?}");
+        assert!(found[0].severity == Severity::Info && !format!("{found:?}").contains(KEEP), "{found:?}");
     }
 
     #[test]
@@ -92,7 +95,7 @@ mod tests {
             let found = fires(room, "TAN0763", |f| keep(f, broken), |f| keep(f, "4096"));
             assert!(found[0].what.contains(says), "{found:?}");
             // The suggested value, half of 100 GB minus `max_wal_size`, must clear the finding.
-            assert!(found[0].command.as_ref().unwrap().contains("= '\\''50176MB'\\'''"), "{found:?}");
+            assert!(found[0].command.as_ref().unwrap().line.contains("= '\\''50176MB'\\'''"), "{found:?}");
             fires(room, "TAN0763", |f| keep(f, broken), |f| keep(f, "50176"));
         }
     }
@@ -101,6 +104,6 @@ mod tests {
     fn nearly_full_disk_is_critical() {
         let free = |f: &mut ClusterFacts, n: u64| f.host("n3").checkup.free_bytes = Some(n);
         let found = fires(room, "TAN0763", |f| free(f, 100 << 20), |f| free(f, 100 << 30));
-        assert_eq!((found[0].level, found[0].command.as_ref()), (Severity::Critical, None));
+        assert_eq!((found[0].severity, found[0].command.as_ref()), (Severity::Critical, None));
     }
 }

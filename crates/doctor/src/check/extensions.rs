@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::facts::names;
-use crate::{ClusterFacts, Finding};
+use crate::{ClusterFacts, finding};
+use api::units::names;
+use cluster::Problem;
 
 /// Returns one finding for each extension, listing the members that lack it.
-pub fn missing(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn missing(facts: &ClusterFacts) -> Vec<Problem> {
     let mut lacking: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
     for m in facts.members() {
         for d in &m.server.databases {
@@ -17,12 +18,13 @@ pub fn missing(facts: &ClusterFacts) -> Vec<Finding> {
     }
     let finding = |((database, extension), members): ((&str, &str), Vec<&str>)| {
         let who = names(&members);
-        Finding::critical(
+        finding::critical(
             "TAN0768",
             format!("extension '{extension}' of database {database} is not installed on {who}"),
             format!("Statements that use the extension will fail if {} is promoted.", members.join(" or ")),
             format!("install the same version of '{extension}' on {who} as on the other members"),
         )
+        .about("extension", format!("{extension}@{database}"))
     };
     lacking.into_iter().map(finding).collect()
 }

@@ -3,10 +3,11 @@
 use cluster::postgres_version::Version;
 
 use crate::facts::MemberFacts;
-use crate::{ClusterFacts, Finding};
+use crate::{ClusterFacts, finding};
+use cluster::Problem;
 
 /// Settings without which a crash or a rewind leaves a damaged database.
-pub fn crash_safety(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn crash_safety(facts: &ClusterFacts) -> Vec<Problem> {
     let off = |m: &MemberFacts<'_>, name: &str| m.setting(name).is_some_and(|s| s.running == "off");
     let finding = |m: MemberFacts<'_>| {
         let mut names: Vec<&str> = ["fsync", "full_page_writes"].into_iter().filter(|n| off(&m, n)).collect();
@@ -14,12 +15,13 @@ pub fn crash_safety(facts: &ClusterFacts) -> Vec<Finding> {
             names.push("wal_log_hints");
         }
         (!names.is_empty()).then(|| {
-            Finding::critical(
+            finding::critical(
                 "TAN0779",
-                format!("{} runs with {} off", m.name, crate::facts::names(&names)),
+                format!("{} runs with {} off", m.name, api::units::names(&names)),
                 "A crash can corrupt the database, and pg_rewind cannot rewind it.",
                 format!("restart 'tanist run' on {} to start PostgreSQL with safe settings", m.name),
             )
+            .on(m.name)
         })
     };
     facts.members().filter_map(finding).collect()
@@ -27,24 +29,25 @@ pub fn crash_safety(facts: &ClusterFacts) -> Vec<Finding> {
 
 /// Reports `default_transaction_read_only`, which is harmless on a standby but blocks writes after its
 /// promotion.
-pub fn read_only(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn read_only(facts: &ClusterFacts) -> Vec<Problem> {
     const NAME: &str = "default_transaction_read_only";
     let is_on = |value: String| matches!(value.as_str(), "on" | "t" | "true" | "y" | "yes" | "1");
     let finding = |m: MemberFacts<'_>| {
         let file = m.setting(NAME).map_or("", |s| &s.file);
-        let found = Finding::critical(
+        let found = finding::critical(
             "TAN0781",
             format!("{} has {NAME} = on, set in {file}", m.name),
             format!("While {} is the primary, writes fail.", m.name),
             "reset default_transaction_read_only",
-        );
+        )
+        .on(m.name);
         if m.has_override(NAME) { found.run(m.name, m.reset(NAME)) } else { found }
     };
     facts.members().filter(|m| m.next(NAME).is_some_and(is_on)).map(finding).collect()
 }
 
 /// Reports standbys whose `wal_level` would stop logical decoding after their promotion.
-pub fn wal_level(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn wal_level(facts: &ClusterFacts) -> Vec<Problem> {
     const NAME: &str = "wal_level";
     let logical = |m: &MemberFacts<'_>| m.next(NAME).is_some_and(|v| v == "logical");
     let Some(leader) = facts.leader().filter(logical) else { return Vec::new() };
@@ -52,7 +55,7 @@ pub fn wal_level(facts: &ClusterFacts) -> Vec<Finding> {
         return Vec::new();
     }
     let finding = |m: MemberFacts<'_>| {
-        Finding::warning(
+        finding::warning(
             "TAN0783",
             format!("{} has wal_level = logical, but {} does not", leader.name, m.name),
             format!("If {} is promoted, logical replication from this cluster will stop.", m.name),
@@ -62,6 +65,7 @@ pub fn wal_level(facts: &ClusterFacts) -> Vec<Finding> {
                 m.name, leader.name
             ),
         )
+        .on(m.name)
         .run(m.name, m.set("SET wal_level = 'logical'"))
     };
     facts.standbys().filter(|m| !logical(m)).map(finding).collect()
@@ -94,7 +98,7 @@ mod tests {
     fn read_only_default_on_a_standby_is_reported() {
         let name = "default_transaction_read_only";
         let found = fires(read_only, "TAN0781", |f| f.set("n3", name, "TRUE"), |f| f.set("n3", name, "off"));
-        assert_eq!(found[0].on.as_deref(), Some("n3"));
+        assert_eq!(found[0].command.as_ref().map(|c| c.on.as_str()), Some("n3"));
     }
 
     #[test]

@@ -3,9 +3,10 @@
 
 use api::diagnostics::LoginAttempt;
 
-use crate::{ClusterFacts, Finding};
+use crate::{ClusterFacts, finding};
+use cluster::Problem;
 
-pub fn logins(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn logins(facts: &ClusterFacts) -> Vec<Problem> {
     // Ignore logins to a server that is down, which say nothing about passwords.
     let up = |at: &str| facts.members().any(|m| m.name == at);
     let tried: Vec<(&str, &LoginAttempt)> = facts
@@ -24,7 +25,7 @@ pub fn logins(facts: &ClusterFacts) -> Vec<Finding> {
     passwords.chain(others.filter_map(|(from, l)| refused(from, l))).collect()
 }
 
-fn passwords(facts: &ClusterFacts, role: &str, tried: &[(&str, &LoginAttempt)]) -> Vec<Finding> {
+fn passwords(facts: &ClusterFacts, role: &str, tried: &[(&str, &LoginAttempt)]) -> Vec<Problem> {
     let of_role = || tried.iter().filter(|(_, l)| l.role == role);
     let rejected = || of_role().filter(|(_, l)| l.wrong_password);
     let file = format!("{}.pass", role.trim_start_matches("tanist_"));
@@ -41,7 +42,7 @@ fn passwords(facts: &ClusterFacts, role: &str, tried: &[(&str, &LoginAttempt)]) 
     let finding = |from: &&str| {
         let dir = facts.hosts.get(*from).map_or("", |h| &h.checkup.secrets);
         let good = right.iter().find(|r| **r != *from).copied().unwrap_or("another member");
-        Finding::critical(
+        finding::critical(
             "TAN0753",
             format!("{from} has a wrong password for role {role}: the other members reject it"),
             format!("After a failover, {from} cannot replicate from the new primary."),
@@ -50,13 +51,15 @@ fn passwords(facts: &ClusterFacts, role: &str, tried: &[(&str, &LoginAttempt)]) 
                  restart the agent on {from}"
             ),
         )
+        .on(from)
+        .about("role", role)
     };
     wrong.iter().map(finding).collect()
 }
 
 /// The finding for a password that was changed in the database, so that all members are rejected.
-fn changed(facts: &ClusterFacts, role: &str, file: &str) -> Vec<Finding> {
-    let found = Finding::critical(
+fn changed(facts: &ClusterFacts, role: &str, file: &str) -> Vec<Problem> {
+    let found = finding::critical(
         "TAN0753",
         format!(
             "no member can log in as {role}: the role's password differs from the one stored on the members"
@@ -64,7 +67,8 @@ fn changed(facts: &ClusterFacts, role: &str, file: &str) -> Vec<Finding> {
         "Standbys cannot reconnect, so after a failover the new primary will have no standby to \
          acknowledge commits.",
         "restore the role's password",
-    );
+    )
+    .about("role", role);
     let Some(leader) = facts.leader() else { return vec![found] };
     let path = api::diagnostics::shell_word(&format!("{}/{file}", leader.checkup.secrets));
     // To keep the password out of arguments and logs, psql reads the file itself and logging is disabled. The
@@ -84,15 +88,21 @@ fn changed(facts: &ClusterFacts, role: &str, file: &str) -> Vec<Finding> {
 }
 
 /// The finding for a failed login, with the server's error message.
-fn refused(from: &str, login: &LoginAttempt) -> Option<Finding> {
+fn refused(from: &str, login: &LoginAttempt) -> Option<Problem> {
     let why = login.refused.as_ref()?;
     let at = &login.at;
-    Some(Finding::critical(
-        "TAN0753",
-        format!("{from} could not connect to {at} as {}: {why}", login.role),
-        format!("If {at} is promoted, {from} cannot replicate from it."),
-        format!("check that {from} can reach the PostgreSQL port of {at}, and correct the reported error"),
-    ))
+    Some(
+        finding::critical(
+            "TAN0753",
+            format!("{from} could not connect to {at} as {}: {why}", login.role),
+            format!("If {at} is promoted, {from} cannot replicate from it."),
+            format!(
+                "check that {from} can reach the PostgreSQL port of {at}, and correct the reported error"
+            ),
+        )
+        .on(from)
+        .about("login", format!("{}@{at}", login.role)),
+    )
 }
 
 #[cfg(test)]
@@ -117,8 +127,8 @@ mod tests {
             ALL.iter().for_each(|(from, at)| refuse(f, from, at, why, why.is_some()));
         };
         let found = fires(logins, "TAN0753", |f| all(f, Some("no")), |f| all(f, None));
-        assert_eq!((found.len(), found[0].on.as_deref()), (1, Some("n1")));
-        let command = found[0].command.as_ref().unwrap();
+        assert_eq!((found.len(), found[0].command.as_ref().map(|c| c.on.as_str())), (1, Some("n1")));
+        let command = &found[0].command.as_ref().unwrap().line;
         assert!(
             command.contains("/secrets/replication.pass") && command.contains(":'\\''p'\\'';"),
             "{command}"

@@ -12,6 +12,7 @@ mod collations;
 mod commits;
 mod disk;
 mod extensions;
+mod failures;
 mod files;
 mod hba;
 mod leading;
@@ -26,10 +27,16 @@ mod standbys;
 mod tables;
 mod versions;
 
-use crate::{ClusterFacts, Finding};
+use self::Prerequisite::{Backup, Hosts, Leader, Logins, Repository, Status};
+use self::Schedule::{OnRequest, Rare, Regular, RegularIfCritical};
+use crate::ClusterFacts;
+use cluster::Problem;
 
 pub use certificates::EXPIRING;
+pub use collations::on_primary as collations_on_primary;
 pub use commits::weakens_commits;
+pub use failures::failed_check;
+pub use margin::known;
 
 /// The facts that a check needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,80 +82,77 @@ impl Prerequisite {
     }
 }
 
+/// When a check runs without `tanist doctor`, so that `tanist status` shows its findings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Schedule {
+    /// Every few seconds, by each agent, on the facts of its own host.
+    Regular,
+    /// As `Regular` for critical findings. The others need costly facts, and are found as by `Rare`.
+    RegularIfCritical,
+    /// Every few minutes, by one agent, on the facts of all members.
+    Rare,
+    /// Never: its findings are only informational, or `status` has a check of its own for them.
+    OnRequest,
+}
+
 pub struct Check {
     /// The name of the check in the output.
     pub about: &'static str,
     pub needs: Prerequisite,
+    pub schedule: Schedule,
     /// Returns no findings if the check passes.
-    pub run: fn(&ClusterFacts) -> Vec<Finding>,
+    pub run: fn(&ClusterFacts) -> Vec<Problem>,
 }
 
-const fn check(about: &'static str, needs: Prerequisite, run: fn(&ClusterFacts) -> Vec<Finding>) -> Check {
-    Check { about, needs, run }
+const fn check(
+    about: &'static str,
+    needs: Prerequisite,
+    schedule: Schedule,
+    run: fn(&ClusterFacts) -> Vec<Problem>,
+) -> Check {
+    Check { about, needs, schedule, run }
 }
 
-pub const ALL: [Check; 39] = [
-    check("cluster status", Prerequisite::Status, margin::known),
-    check("failover candidates", Prerequisite::Status, margin::successor),
-    check("spare voters", Prerequisite::Status, margin::voters),
-    check("spare synchronous standbys", Prerequisite::Status, margin::acknowledgements),
-    check("logins between members", Prerequisite::Logins, logins::logins),
-    check("configuration files", Prerequisite::Hosts, files::errors),
-    check("shared_preload_libraries", Prerequisite::Hosts, files::libraries),
-    check("hot standby parameters", Prerequisite::Hosts, parameters::uneven),
-    check("crash safety settings", Prerequisite::Hosts, leading::crash_safety),
-    check("default_transaction_read_only", Prerequisite::Hosts, leading::read_only),
-    check("synchronous_commit of roles, databases and members", Prerequisite::Leader, commits::weakened),
-    check("rewinds by earlier releases", Prerequisite::Hosts, rewinds::unchecked),
-    check("extension files", Prerequisite::Hosts, extensions::missing),
-    check("collation versions", Prerequisite::Hosts, collations::changed),
-    check("disk space for WAL", Prerequisite::Hosts, disk::room),
-    check("memory", Prerequisite::Hosts, sizing::memory),
-    check("WAL retention of replication slots", Prerequisite::Leader, slots::at_risk),
-    check("inactive replication slots", Prerequisite::Hosts, slots::unused),
-    check("logical slots", Prerequisite::Leader, slots::logical),
-    check("WAL replay", Prerequisite::Hosts, standbys::paused),
-    check("replication lag", Prerequisite::Status, standbys::behind),
-    check("unlogged tables", Prerequisite::Leader, tables::unlogged),
-    check("prepared transactions", Prerequisite::Leader, tables::prepared),
-    check("long-running transactions", Prerequisite::Leader, tables::open),
-    check("pg_hba.conf", Prerequisite::Hosts, hba::foreign),
-    check("archive_command", Prerequisite::Leader, archive::failing),
-    check("archiving after a failover", Prerequisite::Leader, archive::stops_after_failover),
-    check("archive_mode", Prerequisite::Leader, archive::disabled),
-    check("logical decoding after a failover", Prerequisite::Leader, leading::wal_level),
-    check("certificates", Prerequisite::Hosts, certificates::expiring),
-    check("CA and password rotation", Prerequisite::Hosts, certificates::incomplete_rotation),
-    check("API access", Prerequisite::Hosts, access::unprotected),
-    check("clocks", Prerequisite::Hosts, clocks::skewed),
-    check("PostgreSQL versions", Prerequisite::Hosts, versions::postgres),
-    check("CPU architectures", Prerequisite::Hosts, versions::architectures),
-    check("agent versions", Prerequisite::Hosts, versions::agents_and_etcd),
-    check("settings pending restart", Prerequisite::Hosts, parameters::pending),
-    check("proxies", Prerequisite::Leader, proxies::absent),
-    check("proxy latency", Prerequisite::Leader, proxies::distant),
-];
-
-/// The host checks that `tanist status` also reports, because they can find critical problems from the facts
-/// that an agent collects periodically. `margin::known` keeps them from being reported twice.
-pub const HOST_CHECKS: [fn(&ClusterFacts) -> Vec<Finding>; 9] = [
-    files::errors,
-    files::libraries,
-    parameters::uneven,
-    leading::crash_safety,
-    leading::read_only,
-    commits::weakened,
-    collations::on_primary,
-    disk::room,
-    certificates::expiring,
-];
-
-/// The checks that need no diagnostics from the hosts. `tanist status` runs them too.
-pub const LAYOUT_CHECKS: [fn(&ClusterFacts) -> Vec<Finding>; 3] =
-    [margin::successor, margin::voters, margin::acknowledgements];
-
-/// Additional checks for a cluster with a backup repository.
-pub const BACKUPS: [Check; 2] = [
-    check("backup chain", Prerequisite::Backup, backups::chain),
-    check("access to the backup repository", Prerequisite::Repository, backups::access),
+pub const ALL: &[Check] = &[
+    check("completion of the checks", Hosts, Rare, failures::unfinished),
+    check("failover candidates", Status, OnRequest, margin::successor),
+    check("spare voters", Status, OnRequest, margin::voters),
+    check("spare synchronous standbys", Status, OnRequest, margin::acknowledgements),
+    check("logins between members", Logins, Rare, logins::logins),
+    check("configuration files", Hosts, Regular, files::errors),
+    check("shared_preload_libraries", Hosts, Regular, files::libraries),
+    check("hot standby parameters", Hosts, Regular, parameters::uneven),
+    check("crash safety settings", Hosts, Regular, leading::crash_safety),
+    check("default_transaction_read_only", Hosts, Regular, leading::read_only),
+    check("synchronous_commit of roles, databases and members", Leader, Regular, commits::weakened),
+    check("rewinds by earlier releases", Hosts, Rare, rewinds::unchecked),
+    check("extension files", Hosts, Rare, extensions::missing),
+    check("collation versions", Hosts, OnRequest, collations::changed),
+    check("disk space for WAL", Hosts, RegularIfCritical, disk::room),
+    check("memory", Hosts, Rare, sizing::memory),
+    check("WAL retention of replication slots", Leader, Regular, slots::at_risk),
+    check("inactive replication slots", Hosts, Regular, slots::unused),
+    check("logical slots", Leader, Rare, slots::logical),
+    check("WAL replay", Hosts, Regular, standbys::paused),
+    check("replication lag", Status, Regular, standbys::behind),
+    check("unlogged tables", Leader, Rare, tables::unlogged),
+    check("prepared transactions", Leader, Regular, tables::prepared),
+    check("long-running transactions", Leader, Regular, tables::open),
+    check("pg_hba.conf", Hosts, Rare, hba::foreign),
+    check("archive_command", Leader, Rare, archive::failing),
+    check("archiving after a failover", Leader, Rare, archive::stops_after_failover),
+    check("archive_mode", Leader, OnRequest, archive::disabled),
+    check("logical decoding after a failover", Leader, Rare, leading::wal_level),
+    check("certificates", Hosts, Regular, certificates::expiring),
+    check("CA and password rotation", Hosts, Rare, certificates::incomplete_rotation),
+    check("API access", Hosts, Rare, access::unprotected),
+    check("clocks", Hosts, Rare, clocks::skewed),
+    check("PostgreSQL versions", Hosts, OnRequest, versions::postgres),
+    check("CPU architectures", Hosts, Rare, versions::architectures),
+    check("agent versions", Hosts, Rare, versions::agents_and_etcd),
+    check("settings pending restart", Hosts, OnRequest, parameters::pending),
+    check("proxies", Leader, OnRequest, proxies::absent),
+    check("proxy latency", Leader, OnRequest, proxies::distant),
+    check("backup chain", Backup, OnRequest, backups::chain),
+    check("access to the backup repository", Repository, OnRequest, backups::access),
 ];

@@ -3,8 +3,10 @@
 
 use api::diagnostics::LIMITS;
 
-use crate::facts::{MemberFacts, names};
-use crate::{ClusterFacts, Finding};
+use crate::facts::MemberFacts;
+use crate::{ClusterFacts, finding};
+use api::units::names;
+use cluster::Problem;
 
 /// A member's value of one parameter, now and after its next start.
 struct MemberSetting<'a> {
@@ -47,11 +49,11 @@ impl<'a> MemberSetting<'a> {
 }
 
 /// Reports members whose `max_connections` or similar limit is lower than another member's.
-pub fn uneven(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn uneven(facts: &ClusterFacts) -> Vec<Problem> {
     LIMITS.iter().flat_map(|name| uneven_in(facts, name)).collect()
 }
 
-fn uneven_in(facts: &ClusterFacts, name: &str) -> Vec<Finding> {
+fn uneven_in(facts: &ClusterFacts, name: &str) -> Vec<Problem> {
     let all: Vec<MemberSetting<'_>> = facts.members().filter_map(|m| MemberSetting::of(m, name)).collect();
     // A delayed standby has to keep a higher value until it replays the change.
     let current = facts.members().filter(|m| !facts.is_delayed(m.name));
@@ -74,14 +76,14 @@ fn uneven_in(facts: &ClusterFacts, name: &str) -> Vec<Finding> {
     }
 }
 
-fn less(name: &str, l: &SettingShortfall<'_>) -> Finding {
+fn less(name: &str, l: &SettingShortfall<'_>) -> Problem {
     let (member, top) = (l.member.name, l.top.name);
     let fix = if l.needs_only_restart {
         format!("restart 'tanist run' on {member} to apply the value that is already configured")
     } else {
         format!("raise {name} on {member} to match {top}; to lower it on all members, start with the primary")
     };
-    let found = Finding::critical(
+    let found = finding::critical(
         "TAN0754",
         format!("{member} has {name} = {}, but {top} has {}", l.has, l.needs),
         format!(
@@ -89,36 +91,42 @@ fn less(name: &str, l: &SettingShortfall<'_>) -> Finding {
              standby or stop replaying WAL."
         ),
         fix,
-    );
+    )
+    .on(member)
+    .about("setting", name);
     let can = !l.needs_only_restart && l.member.has_override(name);
     if can { found.run(member, l.member.reset(name)) } else { found }
 }
 
 /// A lower value is configured on all members, but one still runs with the old value.
-fn still_higher(name: &str, l: &SettingShortfall<'_>) -> Finding {
+fn still_higher(name: &str, l: &SettingShortfall<'_>) -> Problem {
     let top = l.top.name;
-    Finding::critical(
+    finding::critical(
         "TAN0754",
         format!("{name} is set to {} on all members, but {top} still runs with {}", l.has, l.needs),
         format!("While {top} is the primary, no standby can replay its WAL with the lower value."),
         "run 'tanist restart', which applies the value in a safe order",
     )
+    .on(top)
+    .about("setting", name)
 }
 
-fn higher(name: &str, most: &SettingShortfall<'_>, lacks: &[SettingShortfall<'_>]) -> Finding {
+fn higher(name: &str, most: &SettingShortfall<'_>, lacks: &[SettingShortfall<'_>]) -> Problem {
     let others: Vec<&str> = lacks.iter().map(|l| l.member.name).collect();
     let (others, member) = (names(&others), most.top.name);
-    Finding::critical(
+    finding::critical(
         "TAN0754",
         format!("{member} has {name} = {}, but the value on {others} is {}", most.needs, most.has),
         format!("If {member} runs as the primary with this value, WAL replay will stop on {others}."),
         format!("set {name} on all members, standbys first, or reset it on {member}"),
     )
+    .on(member)
+    .about("setting", name)
     .run(member, most.top.reset(name))
 }
 
 /// Reports changes that await a restart, unless another check covers them.
-pub fn pending(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn pending(facts: &ClusterFacts) -> Vec<Problem> {
     let told = |m: &MemberFacts<'_>, name: &str| {
         let libraries = name == "shared_preload_libraries" && !m.server.missing_libraries.is_empty();
         libraries || (LIMITS.contains(&name) && !uneven_in(facts, name).is_empty())
@@ -128,7 +136,7 @@ pub fn pending(facts: &ClusterFacts) -> Vec<Finding> {
         let waiting: Vec<&str> = waiting.map(|(name, _)| name.as_str()).collect();
         (!waiting.is_empty()).then(|| {
             let (name, settings) = (m.name, names(&waiting));
-            Finding::info(
+            finding::info(
                 "TAN0777",
                 format!("{name} needs a restart to apply changes to {settings}"),
                 "The changes may take effect unexpectedly during the next failover.",
@@ -137,6 +145,7 @@ pub fn pending(facts: &ClusterFacts) -> Vec<Finding> {
                      switchover"
                 ),
             )
+            .on(name)
         })
     };
     facts.members().filter_map(finding).collect()
@@ -154,21 +163,25 @@ mod tests {
     #[test]
     fn standby_with_lower_max_connections_is_reported_with_an_alter_system_reset_fix() {
         let found = fires(uneven, "TAN0754", |f| f.set("n2", "max_connections", "50"), same);
-        assert_eq!((found.len(), found[0].on.as_deref()), (1, Some("n2")));
-        assert!(found[0].command.as_ref().unwrap().contains("ALTER SYSTEM RESET max_connections"));
+        assert_eq!((found.len(), found[0].command.as_ref().map(|c| c.on.as_str())), (1, Some("n2")));
+        assert!(found[0].command.as_ref().unwrap().line.contains("ALTER SYSTEM RESET max_connections"));
     }
 
     #[test]
     fn primary_with_lower_pending_max_connections_than_its_standbys_is_reported() {
         let found = fires(uneven, "TAN0754", |f| f.set("n1", "max_connections", "50"), same);
-        assert_eq!((found.len(), found[0].on.as_deref()), (1, Some("n1")));
+        assert_eq!((found.len(), found[0].command.as_ref().map(|c| c.on.as_str())), (1, Some("n1")));
     }
 
     #[test]
     fn only_the_member_with_higher_max_connections_than_the_others_is_reported() {
         for member in ["n1", "n3"] {
             let found = fires(uneven, "TAN0754", |f| f.set(member, "max_connections", "500"), same);
-            assert_eq!((found.len(), found[0].on.as_deref()), (1, Some(member)), "{found:?}");
+            assert_eq!(
+                (found.len(), found[0].command.as_ref().map(|c| c.on.as_str())),
+                (1, Some(member)),
+                "{found:?}"
+            );
         }
     }
 
@@ -180,7 +193,7 @@ mod tests {
         facts.server("n1").settings.get_mut("max_connections").unwrap().running = "500".to_string();
         let found = uneven(&facts);
         assert!(found.len() == 2 && found.iter().all(|f| f.command.is_none()), "{found:?}");
-        assert!(found[0].fix.contains("restart 'tanist run' on n2"), "{found:?}");
+        assert!(found[0].advice.contains("restart 'tanist run' on n2"), "{found:?}");
         // Restarting the standbys first is safe at every step.
         facts.server("n1").settings.get_mut("max_connections").unwrap().running = "200".to_string();
         for n in ["n2", "n3"] {
@@ -194,7 +207,7 @@ mod tests {
         let lower =
             |f: &mut ClusterFacts| ["n1", "n2", "n3"].iter().for_each(|n| f.set(n, "max_connections", "50"));
         let found = fires(uneven, "TAN0754", lower, same);
-        assert!(found.len() == 1 && found[0].fix.contains("'tanist restart'"), "{found:?}");
+        assert!(found.len() == 1 && found[0].advice.contains("'tanist restart'"), "{found:?}");
     }
 
     #[test]
@@ -203,7 +216,7 @@ mod tests {
             f.server("n1").settings.get_mut("wal_level").unwrap().pending = waits;
         };
         let found = fires(pending, "TAN0777", |f| wait(f, true), |f| wait(f, false));
-        assert_eq!(found[0].level, crate::Severity::Info);
+        assert_eq!(found[0].severity, crate::Severity::Info);
         let mut facts = crate::sample::healthy();
         facts.set("n2", "max_connections", "50");
         facts.server("n2").settings.get_mut("max_connections").unwrap().pending = true;

@@ -1,8 +1,9 @@
 //! Checks for members whose rows an earlier release's rewind may have left wrong.
 
-use crate::{ClusterFacts, Finding};
+use crate::{ClusterFacts, finding};
+use cluster::Problem;
 
-pub fn unchecked(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn unchecked(facts: &ClusterFacts) -> Vec<Problem> {
     let mut findings = Vec::new();
     for (name, host) in &facts.hosts {
         let Some(rewind) = &host.checkup.unchecked_rewind else { continue };
@@ -13,14 +14,14 @@ pub fn unchecked(facts: &ClusterFacts) -> Vec<Finding> {
         let risk =
             format!("{name} may lack rows that a discarded transaction deleted, or show rows that it wrote.");
         findings.push(if rewind.was_promoted {
-            Finding::warning(
+            finding::warning(
                 "TAN0790",
                 what,
                 format!("{risk} It has been the primary since, so other members and backups may be affected too."),
                 "compare the data with a restore to a time before that promotion, as the manual describes for TAN0790",
-            )
+            ).on(name)
         } else {
-            Finding::warning("TAN0790", what, risk, "re-clone it from the primary, and then take a full backup")
+            finding::warning("TAN0790", what, risk, "re-clone it from the primary, and then take a full backup").on(name)
                 .run(name, format!("tanist reinit {name}"))
         });
     }

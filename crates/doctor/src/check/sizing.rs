@@ -2,15 +2,17 @@
 
 use api::units::bytes;
 
-use crate::facts::{MemberFacts, names};
-use crate::{ClusterFacts, Finding};
+use crate::facts::MemberFacts;
+use crate::{ClusterFacts, finding};
+use api::units::names;
+use cluster::Problem;
 
 const PAGE_BYTES: u64 = 8192;
 const DEFAULT_BUFFERS_BYTES: u64 = 128 << 20;
 /// PostgreSQL's default is adequate for a host with less memory.
 const ADVICE_MEMORY_BYTES_MIN: u64 = 1536 << 20;
 
-pub fn memory(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn memory(facts: &ClusterFacts) -> Vec<Problem> {
     facts.members().filter_map(too_large).chain(too_small(facts)).collect()
 }
 
@@ -20,12 +22,12 @@ fn sizes(member: MemberFacts<'_>) -> Option<(u64, u64)> {
     Some((pages * PAGE_BYTES, member.checkup.memory_bytes?))
 }
 
-fn too_small(facts: &ClusterFacts) -> Option<Finding> {
+fn too_small(facts: &ClusterFacts) -> Option<Problem> {
     let is_small = |(buffers, memory)| buffers <= DEFAULT_BUFFERS_BYTES && memory >= ADVICE_MEMORY_BYTES_MIN;
     let small = || facts.members().filter(|m| m.checkup.needs_sizing && sizes(*m).is_some_and(is_small));
     let memory = small().filter_map(|m| m.checkup.memory_bytes).min()?;
     let members = names(&small().map(|m| m.name).collect::<Vec<_>>());
-    Some(Finding::info(
+    Some(finding::info(
         "TAN0787",
         format!("shared_buffers is at most 128 MB on {members}, with {} of memory", bytes(memory)),
         "Queries may be slower than the hardware allows.",
@@ -36,12 +38,12 @@ fn too_small(facts: &ClusterFacts) -> Option<Finding> {
     ))
 }
 
-fn too_large(member: MemberFacts<'_>) -> Option<Finding> {
+fn too_large(member: MemberFacts<'_>) -> Option<Problem> {
     let ((buffers, memory), name) = (sizes(member)?, member.name);
     // Huge pages do not count toward the memory limit of a cgroup.
     let has_huge_pages = member.setting("huge_pages").is_some_and(|s| s.running == "on");
     (buffers > memory / 5 * 4 && !has_huge_pages).then(|| {
-        Finding::warning(
+        finding::warning(
             "TAN0788",
             format!("{name} has {} of shared_buffers, but only {} of memory", bytes(buffers), bytes(memory)),
             format!("The kernel may kill PostgreSQL on {name} when the buffers fill."),
@@ -50,6 +52,7 @@ fn too_large(member: MemberFacts<'_>) -> Option<Finding> {
                 (memory / 4) >> 20
             ),
         )
+        .on(name)
     })
 }
 
@@ -68,12 +71,12 @@ mod tests {
     #[test]
     fn default_buffers_are_reported_unless_the_cluster_is_sized() {
         let found = fires(memory, "TAN0787", |f| give(f, 128, true), |f| give(f, 128, false));
-        assert!(found[0].fix.contains("memory_mb=8192"), "{found:?}");
+        assert!(found[0].advice.contains("memory_mb=8192"), "{found:?}");
     }
 
     #[test]
     fn buffers_must_leave_memory_for_sessions() {
         let found = fires(memory, "TAN0788", |f| give(f, 7000, true), |f| give(f, 2048, true));
-        assert!(found[0].fix.contains("--member n2 shared_buffers=2048MB"), "{found:?}");
+        assert!(found[0].advice.contains("--member n2 shared_buffers=2048MB"), "{found:?}");
     }
 }

@@ -6,7 +6,8 @@ use cluster::postgres_version::Version;
 
 use crate::facts::MemberFacts;
 use crate::finding::literal;
-use crate::{ClusterFacts, Finding};
+use crate::{ClusterFacts, finding};
+use cluster::Problem;
 
 /// The name prefix of the slots that the agents manage.
 const MANAGED_PREFIX: &str = "tanist_";
@@ -22,7 +23,7 @@ fn owner<'a>(facts: &'a ClusterFacts, slot: &SlotDiagnostics) -> Option<&'a str>
 }
 
 /// Reports slots on the primary that have lost required WAL, or soon will.
-pub fn at_risk(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn at_risk(facts: &ClusterFacts) -> Vec<Problem> {
     let Some(leader) = facts.leader() else { return Vec::new() };
     let risky = |s: &&SlotDiagnostics| matches!(s.wal_status.as_str(), "unreserved" | "lost");
     let finding = |s: &SlotDiagnostics| {
@@ -49,7 +50,8 @@ pub fn at_risk(facts: &ClusterFacts) -> Vec<Finding> {
                 "drop the replication slot and re-create its consumer".to_string(),
             ),
         };
-        let found = Finding::warning("TAN0757", what, then, fix);
+        let found = finding::warning("TAN0757", what, then, fix)
+            .about(if lost { "slot" } else { "unreserved-slot" }, &s.name);
         if lost && owner(facts, s).is_none() {
             found.run(leader.name, drop_command(&leader, s))
         } else {
@@ -60,7 +62,7 @@ pub fn at_risk(facts: &ClusterFacts) -> Vec<Finding> {
 }
 
 /// Reports inactive slots that retain WAL and are not managed by Tanist.
-pub fn unused(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn unused(facts: &ClusterFacts) -> Vec<Problem> {
     let each = facts.members().flat_map(|m| m.server.slots.iter().map(move |s| (m, s)));
     // A standby's logical slots may be copies of the primary's.
     let original =
@@ -74,7 +76,7 @@ pub fn unused(facts: &ClusterFacts) -> Vec<Finding> {
     };
     let finding = |(m, s): (MemberFacts<'_>, &SlotDiagnostics)| {
         let kept = bytes(s.retained_bytes);
-        Finding::warning(
+        finding::warning(
             "TAN0758",
             format!("replication slot {} on {} is inactive and retains {kept} of WAL", s.name, m.name),
             format!(
@@ -83,13 +85,15 @@ pub fn unused(facts: &ClusterFacts) -> Vec<Finding> {
             ),
             "start the slot's consumer, or drop the slot if it is no longer needed",
         )
+        .about("slot", &s.name)
+        .on(if facts.is_primary(m.name) { "" } else { m.name })
         .run(m.name, drop_command(&m, s))
     };
     each.filter(idle).map(finding).collect()
 }
 
 /// Logical slots that some standby has no copy of.
-pub fn logical(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn logical(facts: &ClusterFacts) -> Vec<Problem> {
     let Some(leader) = facts.leader() else { return Vec::new() };
     let lacking = |s: &SlotDiagnostics| -> Vec<&str> {
         let has_copy = |m: &MemberFacts<'_>| m.server.slots.iter().any(|o| o.logical && o.name == s.name);
@@ -104,13 +108,14 @@ pub fn logical(facts: &ClusterFacts) -> Vec<Finding> {
          is not needed"
     };
     let finding = |s: &SlotDiagnostics| {
-        let found = Finding::warning(
+        let found = finding::warning(
             "TAN0759",
             format!("logical slot {} on {} is not synchronized to every standby", s.name, leader.name),
             "After a failover to a standby without the slot, the subscriber will stop and miss all \
              changes until the slot is re-created.",
             fix,
-        );
+        )
+        .about("slot", &s.name);
         if by_restart && !lacking(s).is_empty() {
             return found.run(leader.name, format!("tanist restart {}", lacking(s).join(" ")));
         }
@@ -142,14 +147,14 @@ mod tests {
     #[test]
     fn lost_member_slot_suggests_reinit() {
         let found = fires_with(at_risk, "TAN0757", slots, slot("tanist_n2_1", "lost", false));
-        assert!(found[0].fix.contains("tanist reinit n2"), "{found:?}");
+        assert!(found[0].advice.contains("tanist reinit n2"), "{found:?}");
         fires_with(at_risk, "TAN0757", slots, slot("backup", "unreserved", false));
     }
 
     #[test]
     fn inactive_slot_is_reported_unless_tanist_manages_it() {
         let found = fires_with(unused, "TAN0758", slots, slot("old'one", "reserved", false));
-        assert!(found[0].command.as_ref().unwrap().contains("pg_drop_replication_slot("), "{found:?}");
+        assert!(found[0].command.as_ref().unwrap().line.contains("pg_drop_replication_slot("), "{found:?}");
         let mut facts = crate::sample::healthy();
         facts.server("n2").slots.push(slot("tanist_n3_1", "reserved", false));
         assert_eq!(unused(&facts), []);

@@ -3,7 +3,8 @@
 use api::units::{bytes, span};
 
 use crate::facts::MemberFacts;
-use crate::{ClusterFacts, Finding};
+use crate::{ClusterFacts, finding};
+use cluster::Problem;
 
 /// The smallest WAL lag that is reported.
 const BEHIND_BYTES_MIN: u64 = 64 << 20;
@@ -11,10 +12,10 @@ const BEHIND_BYTES_MIN: u64 = 64 << 20;
 const BEHIND_MS_MIN: u64 = 10_000;
 
 /// Reports standbys whose WAL replay is paused.
-pub fn paused(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn paused(facts: &ClusterFacts) -> Vec<Problem> {
     let finding = |m: MemberFacts<'_>| {
         let backlog = bytes(m.server.replay_backlog_bytes);
-        Finding::warning(
+        finding::warning(
             "TAN0765",
             format!("WAL replay is paused on {}, with {backlog} left to replay", m.name),
             format!(
@@ -24,28 +25,31 @@ pub fn paused(facts: &ClusterFacts) -> Vec<Finding> {
             ),
             "resume WAL replay",
         )
+        .on(m.name)
         .run(m.name, m.sql("postgres", &["SELECT pg_wal_replay_resume()".to_string()]))
     };
     facts.standbys().filter(|m| m.server.replay_paused).map(finding).collect()
 }
 
 /// Reports standbys whose lag is large and did not shrink between the two status samples.
-pub fn behind(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn behind(facts: &ClusterFacts) -> Vec<Problem> {
     let is_paused = |name: &str| facts.standbys().any(|m| m.name == name && m.server.replay_paused);
     let lags = |now: Option<u64>, before: Option<u64>, least: u64| {
         now.zip(before).filter(|(now, before)| *before >= least && now >= before).map(|(now, _)| now)
     };
-    let finding = |m: &api::status::MemberStatus| {
-        // A delayed standby lags on purpose, and receives more WAL only after replaying what it has.
-        if m.is_delayed() {
-            return None;
-        }
-        let before = facts.before.members.iter().find(|b| b.name == m.name)?;
-        let lacks = lags(m.lag_bytes, before.lag_bytes, BEHIND_BYTES_MIN);
-        let lacks = lacks.map(|n| format!("{} is {} of WAL behind the primary", m.name, bytes(n)));
-        let old = lags(m.replay_lag_ms, before.replay_lag_ms, BEHIND_MS_MIN).filter(|_| !is_paused(&m.name));
-        let old = old.map(|ms| format!("{} has a replay lag of {}", m.name, span(ms)));
-        Some(Finding::warning(
+    let finding =
+        |m: &api::status::MemberStatus| {
+            // A delayed standby lags on purpose, and receives more WAL only after replaying what it has.
+            if m.is_delayed() {
+                return None;
+            }
+            let before = facts.before.members.iter().find(|b| b.name == m.name)?;
+            let lacks = lags(m.lag_bytes, before.lag_bytes, BEHIND_BYTES_MIN);
+            let lacks = lacks.map(|n| format!("{} is {} of WAL behind the primary", m.name, bytes(n)));
+            let old =
+                lags(m.replay_lag_ms, before.replay_lag_ms, BEHIND_MS_MIN).filter(|_| !is_paused(&m.name));
+            let old = old.map(|ms| format!("{} has a replay lag of {}", m.name, span(ms)));
+            Some(finding::warning(
             "TAN0766",
             format!("{} and is not catching up", lacks.or(old)?),
             format!(
@@ -55,8 +59,8 @@ pub fn behind(facts: &ClusterFacts) -> Vec<Finding> {
             ),
             "check the standby's disk, its network link to the primary, and its CPU (WAL replay \
              uses one process)",
-        ))
-    };
+        ).on(&m.name))
+        };
     facts.followers().filter_map(finding).collect()
 }
 

@@ -3,9 +3,10 @@
 use api::diagnostics::{DatabaseDiagnostics, OpenTransaction, PreparedTransaction};
 use api::units::span;
 
-use crate::facts::names;
 use crate::finding::literal;
-use crate::{ClusterFacts, Finding, Severity};
+use crate::{ClusterFacts, finding};
+use api::units::names;
+use cluster::{Problem, Severity};
 
 /// A transaction manager normally resolves a prepared transaction well within this time.
 const PREPARED_MS_MIN: u64 = 1_000;
@@ -15,12 +16,12 @@ const IDLE_MS_MIN: u64 = 300_000;
 const BUSY_MS_MIN: u64 = 3_600_000;
 
 /// Tables that are empty after a failover or a restart.
-pub fn unlogged(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn unlogged(facts: &ClusterFacts) -> Vec<Problem> {
     let Some(leader) = facts.leader() else { return Vec::new() };
     let finding = |d: &DatabaseDiagnostics| {
         let statements: Vec<String> =
             d.unlogged.iter().map(|t| format!("ALTER TABLE {t} SET LOGGED")).collect();
-        Finding::warning(
+        finding::warning(
             "TAN0761",
             format!("database {} has unlogged tables: {}", d.name, names(&d.unlogged)),
             "Unlogged tables are emptied by every failover, switchover and restart of the primary, \
@@ -28,18 +29,23 @@ pub fn unlogged(facts: &ClusterFacts) -> Vec<Finding> {
             "if the data cannot be regenerated, convert the tables with SET LOGGED, which locks and \
              rewrites each one",
         )
+        .about("database", &d.name)
         .run(leader.name, leader.sql(&d.name, &statements))
     };
-    leader.server.databases.iter().filter(|d| !d.unlogged.is_empty()).map(finding).collect()
+    // The agents' own examination enters no database on the primary.
+    let current = facts.standbys().filter(|m| !facts.is_delayed(m.name));
+    let source =
+        [leader].into_iter().chain(current).find(|m| !m.server.databases.is_empty()).unwrap_or(leader);
+    source.server.databases.iter().filter(|d| !d.unlogged.is_empty()).map(finding).collect()
 }
 
 /// Reports prepared transactions that were never resolved.
-pub fn prepared(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn prepared(facts: &ClusterFacts) -> Vec<Problem> {
     let Some(leader) = facts.leader() else { return Vec::new() };
     let finding = |p: &PreparedTransaction| {
         let gid = literal(&p.gid).trim_start().to_owned();
         let age = span(p.age_ms);
-        Finding::warning(
+        finding::warning(
             "TAN0762",
             format!(
                 "transaction {gid} in database {} was prepared {age} ago and is still pending",
@@ -49,13 +55,14 @@ pub fn prepared(facts: &ClusterFacts) -> Vec<Finding> {
             "resolve it through its transaction manager or, if that is lost, with ROLLBACK PREPARED \
              or COMMIT PREPARED",
         )
+        .about("transaction", &p.gid)
         .run(leader.name, leader.sql(&p.database, &[format!("ROLLBACK PREPARED {gid}")]))
     };
     leader.server.prepared.iter().filter(|p| p.age_ms >= PREPARED_MS_MIN).map(finding).collect()
 }
 
 /// Reports long-running transactions, which a failover would roll back.
-pub fn open(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn open(facts: &ClusterFacts) -> Vec<Problem> {
     let Some(leader) = facts.leader() else { return Vec::new() };
     let finding = |t: &OpenTransaction| {
         let least = if t.idle { IDLE_MS_MIN } else { BUSY_MS_MIN };
@@ -63,7 +70,7 @@ pub fn open(facts: &ClusterFacts) -> Vec<Finding> {
             let (level, does) =
                 if t.idle { (Severity::Warning, "is idle") } else { (Severity::Info, "is active") };
             let (role, pid) = (&t.role, t.pid);
-            let found = Finding::new(
+            let found = finding::new(
                 "TAN0778",
                 level,
                 format!(
@@ -74,7 +81,8 @@ pub fn open(facts: &ClusterFacts) -> Vec<Finding> {
                  VACUUM from removing dead rows.",
                 "let the transaction finish before a switchover, or terminate the session if it is \
                  abandoned",
-            );
+            )
+            .about("pid", pid);
             let end = leader.sql("postgres", &[format!("SELECT pg_terminate_backend({pid})")]);
             if t.idle { found.run(leader.name, end) } else { found }
         })
@@ -95,7 +103,7 @@ mod tests {
             |f| &mut f.server("n1").databases[0].unlogged,
             "public.cache".into(),
         );
-        assert!(found[0].command.as_ref().unwrap().contains("ALTER TABLE public.cache SET LOGGED"));
+        assert!(found[0].command.as_ref().unwrap().line.contains("ALTER TABLE public.cache SET LOGGED"));
     }
 
     #[test]
@@ -109,7 +117,7 @@ mod tests {
         let long = |idle: bool| OpenTransaction { pid: 42, role: "app".into(), idle, age_ms: 7_200_000 };
         for (idle, level) in [(true, Severity::Warning), (false, Severity::Info)] {
             let found = fires_with(open, "TAN0778", |f| &mut f.server("n1").transactions, long(idle));
-            assert_eq!((found[0].level, found[0].command.is_some()), (level, idle));
+            assert_eq!((found[0].severity, found[0].command.is_some()), (level, idle));
         }
     }
 }

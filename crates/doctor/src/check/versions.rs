@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::facts::names;
-use crate::{ClusterFacts, Finding, Severity};
+use crate::{ClusterFacts, finding};
+use api::units::names;
+use cluster::{Problem, Severity};
 
 /// Lists the members by version; `None` if all have the same.
 fn differing<'a>(all: impl Iterator<Item = (&'a str, String)>) -> Option<String> {
@@ -19,20 +20,21 @@ fn printed(version: u32) -> String {
 }
 
 /// Reports servers of different releases, and servers whose binaries were upgraded without a restart.
-pub fn postgres(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn postgres(facts: &ClusterFacts) -> Vec<Problem> {
     let running = differing(facts.members().map(|m| (m.name, printed(m.server.version))));
     let differ = running.map(|each| {
-        Finding::info(
+        finding::info(
             "TAN0769",
             format!("PostgreSQL versions differ: {each}"),
             "A failover may change the PostgreSQL release that serves clients.",
             "finish the upgrade: upgrade the standbys, switch over, then upgrade the former primary",
         )
     });
-    let replaced = facts.members().filter_map(|m| {
-        let files = m.checkup.programs.filter(|files| *files != m.server.version)?;
-        let (runs, files) = (printed(m.server.version), printed(files));
-        Some(Finding::info(
+    let replaced =
+        facts.members().filter_map(|m| {
+            let files = m.checkup.programs.filter(|files| *files != m.server.version)?;
+            let (runs, files) = (printed(m.server.version), printed(files));
+            Some(finding::info(
             "TAN0769",
             format!("{} runs PostgreSQL {runs}, but {files} is installed", m.name),
             "The next restart, which a failover can cause, will change the running version.",
@@ -40,17 +42,17 @@ pub fn postgres(facts: &ClusterFacts) -> Vec<Finding> {
                 "restart 'tanist run' on {}; restart standbys first, and the primary after a switchover",
                 m.name
             ),
-        ))
-    });
+        ).on(m.name))
+        });
     differ.into_iter().chain(replaced).collect()
 }
 
 /// Reports data members of different CPU architectures. Witnesses and older agents report none.
-pub fn architectures(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn architectures(facts: &ClusterFacts) -> Vec<Problem> {
     let known =
         facts.hosts.iter().filter_map(|(name, h)| Some((name.as_str(), h.checkup.architecture.clone()?)));
     let finding = |each: String| {
-        Finding::warning(
+        finding::warning(
             "TAN0789",
             format!("CPU architectures differ: {each}"),
             "PostgreSQL does not support replication between them. Queries that use a pg_trgm index may miss rows.",
@@ -61,14 +63,14 @@ pub fn architectures(facts: &ClusterFacts) -> Vec<Finding> {
 }
 
 /// Reports mixed agent versions, and etcd releases with known bugs.
-pub fn agents_and_etcd(facts: &ClusterFacts) -> Vec<Finding> {
+pub fn agents_and_etcd(facts: &ClusterFacts) -> Vec<Problem> {
     let etcd =
         facts.status.etcd.iter().flat_map(|etcd| &etcd.versions).filter_map(|version| etcd_bug(version));
     agents(facts).into_iter().chain(etcd).collect()
 }
 
 /// A release of etcd with a known bug that breaks the guarantees on which failover relies.
-fn etcd_bug(version: &str) -> Option<Finding> {
+fn etcd_bug(version: &str) -> Option<Problem> {
     let mut numbers = version.split(['.', '-', '+']).map(|number| number.parse::<u32>().ok());
     let (series, patch) = ((numbers.next()??, numbers.next()??), numbers.next()??);
     let fixed = match series {
@@ -91,14 +93,16 @@ fn etcd_bug(version: &str) -> Option<Finding> {
         )
     };
     let fix = format!("upgrade every etcd member to {}.{}.{fixed} or later", series.0, series.1);
-    (patch < fixed).then(|| Finding::new("TAN0221", level, format!("etcd {version} {bug}"), then, fix))
+    (patch < fixed).then(|| {
+        finding::new("TAN0221", level, format!("etcd {version} {bug}"), then, fix).about("etcd", version)
+    })
 }
 
 /// Agents of different versions.
-fn agents(facts: &ClusterFacts) -> Vec<Finding> {
+fn agents(facts: &ClusterFacts) -> Vec<Problem> {
     let found = differing(facts.hosts.iter().map(|(name, h)| (name.as_str(), h.checkup.agent.clone())));
     let finding = |each: String| {
-        Finding::info(
+        finding::info(
             "TAN0775",
             format!("Tanist versions differ: {each}"),
             "Mixed versions are supported during an upgrade; new features require all members to be \
@@ -144,7 +148,7 @@ mod tests {
         {
             fires(agents_and_etcd, "TAN0221", |f| run(f, bad), |f| run(f, good));
         }
-        assert_eq!(etcd_bug("3.5.2").map(|finding| finding.level), Some(Severity::Critical));
+        assert_eq!(etcd_bug("3.5.2").map(|finding| finding.severity), Some(Severity::Critical));
     }
 
     #[test]

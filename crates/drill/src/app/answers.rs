@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use api::requests::Problem;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
@@ -106,8 +105,8 @@ fn refuse(status: StatusCode, what: &str) -> HttpResponse {
 }
 
 fn problem(status: StatusCode, code: &str, what: &str, advice: &str) -> HttpResponse {
-    let body = Problem { code: code.to_string(), what: what.to_string(), advice: advice.to_string() };
-    json(status, serde_json::to_string(&body).unwrap_or_default())
+    let body = serde_json::json!({ "code": code, "what": what, "do": advice });
+    json(status, body.to_string())
 }
 
 fn json(status: StatusCode, body: String) -> HttpResponse {

@@ -66,7 +66,7 @@ pub async fn read_back(
 ) -> Vec<MemberFindings> {
     let history = writes(requests);
     let mut all = Vec::new();
-    for member in status.members.iter().filter(|m| !m.role.ends_with("witness")) {
+    for member in status.members.iter().filter(|m| !m.role.is_witness()) {
         let (url, began) = (cluster.server_of(member), Instant::now());
         let findings = loop {
             let late = began.elapsed() > CATCH_UP_LIMIT;

@@ -1,6 +1,7 @@
 //! Tests three notifiers that share their records.
 
 use alloc::format;
+use alloc::string::String;
 
 use super::*;
 
@@ -25,8 +26,10 @@ impl Members {
 
     /// Returns the messages, each as its sender with `+` for a problem or `-` for its end.
     fn run(&mut self, seconds: u32, presence: Option<Presence>) -> String {
-        let problems =
-            presence.map(|presence| (("TAN0612".into(), "n9".into()), presence)).into_iter().collect();
+        let problems = presence
+            .map(|presence| (cluster::Problem::new("TAN0612", "", "").on("n9").key(), presence))
+            .into_iter()
+            .collect();
         let mut messages = String::new();
         for _ in 0..seconds {
             self.now = self.now + Duration::from_secs(1);
@@ -109,8 +112,8 @@ fn failed_delivery_passes_to_the_next_member_and_is_retried() {
 #[test]
 fn many_problems_of_proxies_do_not_hide_one_of_the_cluster() {
     let mut notifier = start(0, 7, Time::default());
-    let outage = (String::from("TAN1071"), String::new());
-    let keys = (0..50).map(|n| ("TAN0855".into(), format!("p{n}"))).chain([outage.clone()]);
+    let outage = ProblemKey::from((String::from("TAN1071"), String::new()));
+    let keys = (0..50).map(|n| ProblemKey::from(("TAN0855".into(), format!("p{n}")))).chain([outage.clone()]);
     let problems = keys.map(|key| (key, Presence::Present)).collect();
     notifier.observe(&problems, Time::default());
     let begun = notifier.observe(&problems, Time::default() + Duration::from_secs(20)).begun;

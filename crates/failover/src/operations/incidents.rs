@@ -90,6 +90,12 @@ impl Incidents {
         due
     }
 
+    /// Whether an outage in the current term is being followed, which [`Self::next`] will record.
+    #[must_use]
+    pub fn follows_outage(&self) -> bool {
+        self.faults.contains_key(&IncidentSubject::Writes)
+    }
+
     fn follow(
         &mut self,
         subject: IncidentSubject,

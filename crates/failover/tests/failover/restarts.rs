@@ -2,7 +2,7 @@
 
 use cluster::command::Change;
 use cluster::plan::{ScheduledTask, Task};
-use cluster::report::{Checkup, LeaderReport, ReportedProblem, ServerReport, ServerState, StandbyProgress};
+use cluster::report::{Checkup, LeaderReport, ServerReport, ServerState, StandbyProgress};
 use cluster::state::Switchover;
 use cluster::{Lsn, Term};
 use failover::election::hand_over;
@@ -178,8 +178,7 @@ fn scheduled_switchover_or_maintenance_waits_while_standbys_lack_a_logical_slot(
 #[test]
 fn restart_of_a_member_that_lacks_a_preloaded_library_is_refused() {
     let mut fixture = restart_fixture(&[]);
-    let problems =
-        vec![ReportedProblem { code: "TAN0756".into(), what: String::new(), advice: String::new() }];
+    let problems = vec![cluster::Problem::new("TAN0756", "", "")];
     let report = &mut fixture.peers.get_mut(&node("n2")).expect("it has reported").report;
     report.checkup = Some(Box::new(Checkup { problems, ..Checkup::default() }));
     let reports =

@@ -28,6 +28,8 @@ pub struct DiagnosticsResult {
     pub facts: Map<String, Value>,
     /// The subject and error of each failed query.
     pub failed: Vec<(String, String)>,
+    /// The number of databases beyond the limit.
+    pub omitted_databases: usize,
 }
 
 /// Pairs of a subject and a query that returns one JSON object.
@@ -143,7 +145,12 @@ const DATABASE: &str = "SELECT json_build_object('name', current_database(),
         WHERE extname NOT IN (SELECT name FROM pg_available_extensions())))";
 
 /// Runs all queries within `LIMIT`. Fails only if it cannot connect.
-pub async fn ask(dir: &NodeDir, port: u16, features: &VersionFeatures) -> Result<DiagnosticsResult> {
+pub async fn ask(
+    dir: &NodeDir,
+    port: u16,
+    features: &VersionFeatures,
+    databases_max: usize,
+) -> Result<DiagnosticsResult> {
     let began = Instant::now();
     let sql = SqlConnection::connect(dir, port).await?;
     let mut found = DiagnosticsResult::default();
@@ -161,16 +168,13 @@ pub async fn ask(dir: &NodeDir, port: u16, features: &VersionFeatures) -> Result
     let names: Vec<&str> = rows.iter().filter_map(|row| row.get(0)).collect();
     let collations = collations::query(features);
     let mut databases = Vec::new();
-    for name in names.iter().take(DATABASES_MAX) {
+    for name in names.iter().take(databases_max) {
         match database(dir, port, name, &collations, began).await {
             Ok(facts) => databases.push(Value::Object(facts)),
             Err(why) => found.failed.push((format!("database {name}"), why.to_string())),
         }
     }
-    if let Some(more) = names.len().checked_sub(DATABASES_MAX).filter(|n| *n > 0) {
-        let why = format!("only the first {DATABASES_MAX} databases are checked");
-        found.failed.push((format!("{more} more databases"), why));
-    }
+    found.omitted_databases = names.len().saturating_sub(databases_max);
     found.facts.insert("databases".to_string(), Value::Array(databases));
     Ok(found)
 }
@@ -186,9 +190,10 @@ pub async fn ask_critical(pg: &Instance, free_bytes: Option<u64>) -> Result<Map<
     };
     let free = free_bytes.unwrap_or(u64::MAX);
     let state = format!("{STATE} WHERE pg_size_bytes(current_setting('max_wal_size')) > {free}");
-    let (began, mut facts) = (Instant::now(), Map::new());
-    for query in [SETTINGS, FILE_ERRORS, LIBRARIES, COMMITS, &state] {
-        facts.extend(query_object(&sql, query, began).await?);
+    let mut facts = Map::new();
+    let all = [SETTINGS, FILE_ERRORS, LIBRARIES, COMMITS, SLOTS, PREPARED, SESSIONS, &state].join(";");
+    for row in sql.rows_within("run the diagnostic queries", &all, LIMIT).await? {
+        facts.extend(parse_object(row.get(0))?);
     }
     *kept = Some(sql);
     Ok(facts)
@@ -210,8 +215,11 @@ async fn database(
 
 async fn query_object(sql: &SqlConnection, query: &str, began: Instant) -> Result<Map<String, Value>> {
     let rows = sql.rows_within("run a diagnostic query", query, time_left(began)).await?;
-    let text = rows.first().and_then(|row| row.get(0)).unwrap_or("{}");
-    serde_json::from_str(text).map_err(|e| Error::BadAnswer(e.to_string()))
+    parse_object(rows.first().and_then(|row| row.get(0)))
+}
+
+fn parse_object(text: Option<&str>) -> Result<Map<String, Value>> {
+    serde_json::from_str(text.unwrap_or("{}")).map_err(|e| Error::BadAnswer(e.to_string()))
 }
 
 fn time_left(began: Instant) -> Duration {

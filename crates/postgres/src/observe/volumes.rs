@@ -62,20 +62,21 @@ impl Directory {
 
     /// Writes and flushes a file that leaves no trace in the directory.
     pub fn check_writes(&self) -> Result<(), VolumeCondition> {
-        check_file(unnamed_file(&self.path))
+        check_file(unnamed_file(&self.path), b"1")
     }
 
-    /// Checks the space and the inodes that are left for an unprivileged user.
-    pub fn check_space(&self) -> Result<(), VolumeCondition> {
+    /// Checks the space and the inodes that are left for an unprivileged user, and returns the free bytes.
+    pub fn check_space(&self) -> Result<u64, VolumeCondition> {
         let found = statvfs(&self.path).map_err(|e| condition_of(e.into()))?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-        classify_space((bytes(found.f_bavail), bytes(found.f_blocks)), (found.f_favail, found.f_files))
+        classify_space((bytes(found.f_bavail), bytes(found.f_blocks)), (found.f_favail, found.f_files))?;
+        Ok(bytes(found.f_bavail))
     }
 }
 
-/// Overwrites and flushes the first byte of a file.
-pub fn check_file(opened: io::Result<File>) -> Result<(), VolumeCondition> {
-    let written = opened.and_then(|file| file.write_all_at(b"1", 0).and_then(|()| file.sync_data()));
+/// Overwrites and flushes the beginning of a file.
+pub fn check_file(opened: io::Result<File>, contents: &[u8]) -> Result<(), VolumeCondition> {
+    let written = opened.and_then(|file| file.write_all_at(contents, 0).and_then(|()| file.sync_data()));
     written.map_err(condition_of)
 }
 

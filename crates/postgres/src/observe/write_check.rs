@@ -9,8 +9,9 @@ mod processes;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cluster::Problem;
 use cluster::health::STALL_LIMIT;
-use cluster::report::{ReportedProblem, ServerReport, ServerState};
+use cluster::report::{ServerReport, ServerState};
 use cluster::write_check::{ActivitySample, ClientActivity, StallCause, WRITE_FAILURE};
 use tokio::task::JoinSet;
 
@@ -94,7 +95,7 @@ impl WriteCheck {
         let refusal = self.refusal.as_ref().filter(|_| self.refusals >= REFUSALS_MIN);
         server.write_failure = stall.or(refusal.map(|r| (r.why.clone(), r.advice))).map(|(why, advice)| {
             let what = format!("new clients cannot commit on the primary: {why}");
-            Box::new(ReportedProblem { code: WRITE_FAILURE.into(), what, advice: advice.into() })
+            Box::new(Problem::new(WRITE_FAILURE, what, advice))
         });
         server.stuck_in_kernel =
             matches!(cause, Some(StallCause::KernelWait(_))) && clients != ClientActivity::Committing;

@@ -164,7 +164,16 @@ impl Login<'_> {
         let (database, target) = (request.database, request.target);
         let (user, forced) = auth.server_identity(database, request.user);
         let dbname = self.ctx.config.database(database).dbname(database);
-        let mut verdict = auth::check_cluster_hba(auth, request.origin, dbname, &user).await?;
+        let verdict = auth::check_cluster_hba(auth, request.origin, dbname, &user).await;
+        let failures = &self.ctx.pooler.global.failures;
+        match &verdict {
+            Ok(_) => failures.lock().admitted(),
+            Err(LoginError::Rejected("28000", why)) => {
+                failures.lock().refused(why, std::time::Instant::now())
+            }
+            Err(_) => {}
+        }
+        let mut verdict = verdict?;
         let is_forced = forced.is_some() || user != request.user;
         let rule_method = if is_forced { None } else { verdict.method() };
         if request.origin.is_physical || is_forced {

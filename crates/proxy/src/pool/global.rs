@@ -11,6 +11,7 @@ use route::budget::ServerBudget;
 use tokio::sync::Notify;
 
 use super::PoolKey;
+use super::failures::Failures;
 use super::gates::AdminState;
 use super::outage::Outage;
 use super::shared::{PoolPermit, SharedPool};
@@ -31,6 +32,7 @@ pub struct GlobalPools {
     pub held: AtomicUsize,
     /// Failed connections to the primary.
     pub(crate) outage: Mutex<Outage>,
+    pub(crate) failures: Mutex<Failures>,
     /// By server address.
     pub(super) budgets: Mutex<BTreeMap<String, ServerBudget>>,
     pub(super) catalogs: Mutex<FunctionCatalogs>,
@@ -71,6 +73,7 @@ impl GlobalPools {
             shares: Mutex::default(),
             held: AtomicUsize::new(0),
             outage: Mutex::default(),
+            failures: Mutex::default(),
             budgets: Mutex::default(),
             catalogs: Mutex::default(),
             admin: AdminState::default(),

@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use super::Pool;
 use super::context::PoolContext;
+use super::failures::{Place, Stage, is_server_fault};
 use super::login_check::{login_request, query};
 use super::outage::REPORT_AFTER;
 use super::parameter_cache::ServerParameters;
@@ -92,7 +93,16 @@ pub(super) async fn open_with(
     more: &[(&[u8], &[u8])],
 ) -> Result<Box<PooledServer>, ConnectError> {
     let opening = async {
-        let ((socket, (reported, key)), route) = relayed::log_in(request, &address, more).await?;
+        let login = relayed::log_in(request, &address, more).await;
+        let place = place(&slot.pool, &address, Stage::Login);
+        match &login {
+            Ok(_) => ctx.global.failures.lock().succeeded(&place),
+            Err(ConnectError { code, message, .. }) if is_server_fault(code) => {
+                ctx.global.failures.lock().failed(place, &format!("{code}: {message}"), Instant::now());
+            }
+            Err(_) => {}
+        }
+        let ((socket, (reported, key)), route) = login?;
         let term = ctx.routing.borrow().term;
         let backend = Backend::new(term, reported, ctx.config.pool.prepared_max);
         let conn = ServerConnection::new(socket, backend, address.clone(), key, Instant::now());
@@ -128,6 +138,16 @@ pub fn record_success(ctx: &PoolContext, address: &str) {
     if ctx.global.outage.lock().connected(address) {
         tracing::info!(%address, "connections to the primary succeed again");
     }
+}
+
+/// Records that a statement has failed through a fault of the server at `address`.
+#[cold]
+pub fn record_storage_fault(ctx: &PoolContext, pool: &Pool, address: &str, error: &str) {
+    ctx.global.failures.lock().failed(place(pool, address, Stage::Statement), error, Instant::now());
+}
+
+fn place(pool: &Pool, address: &str, stage: Stage) -> Place {
+    Place { database: pool.key.database.clone(), user: pool.key.user.clone(), server: address.into(), stage }
 }
 
 fn timed_out(address: &str) -> ConnectError {

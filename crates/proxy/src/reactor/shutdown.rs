@@ -27,6 +27,8 @@ pub struct Lifecycle {
     pub over: Cell<bool>,
     /// The accept loops; only the first thread has any.
     pub(super) listeners: RefCell<Vec<AbortHandle>>,
+    /// Whether a shutdown has begun.
+    pub is_stopping: Cell<bool>,
 }
 
 impl Lifecycle {
@@ -37,6 +39,7 @@ impl Lifecycle {
 
     /// Stops accepting connections.
     pub fn close_listeners(&self) {
+        self.is_stopping.set(true);
         self.listeners.take().iter().for_each(AbortHandle::abort);
     }
 }

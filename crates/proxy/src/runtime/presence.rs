@@ -64,11 +64,21 @@ pub async fn report_status(reactor: Rc<Reactor>) {
     }
 }
 
+/// Tells the agents that this proxy has shut down in order, so that they do not report it as lost.
+pub async fn announce_exit(reactor: &Reactor) {
+    /// The connections to the agents run on this thread, and need a moment to send.
+    const FLUSH: Duration = Duration::from_millis(50);
+    if let Some(subscriber) = &reactor.subscriber {
+        subscriber.set_stopping();
+        tokio::time::sleep(FLUSH).await;
+    }
+}
+
 /// The cluster's CA is left to the members, which report it.
 fn read_expiries(config: &Config) -> Vec<FileExpiry> {
     let cluster = config.cluster.as_ref();
     let tls = config.tls.as_ref();
-    FileExpiry::read_all(&[
+    api::certificates::read_expiries(&[
         ("cluster.cert", cluster.map(|cluster| &cluster.cert), Chain),
         ("cluster.server_ca", cluster.and_then(|cluster| cluster.server_ca.as_ref()), Authorities),
         ("tls.cert", tls.map(|tls| &tls.cert), Chain),
@@ -109,6 +119,12 @@ async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {
             servers: number(counts.servers()),
         });
     }
+    {
+        let (failures, now) = (reactor.pooler.global.failures.lock(), Instant::now());
+        (all.failures, all.locked_out) = (failures.lasting(now), failures.lockout(all.clients, now));
+    }
+    all.lacks_tls = config.tls.is_none() && !all.listens.is_empty();
+    all.stopping = Some(reactor.lifecycle.is_stopping.get());
     all.pools.retain(|pool| pool.clients + pool.servers > 0);
     all.pools.sort_by_key(|pool| std::cmp::Reverse((pool.waiting, pool.clients)));
     all.pools.truncate(POOLS_MAX);

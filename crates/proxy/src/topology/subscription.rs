@@ -161,6 +161,14 @@ impl TopologySubscriber {
     pub fn set_presence(&self, presence: &ProxyStatus) {
         self.presence.send_replace(Bytes::from(presence.to_bytes()));
     }
+
+    /// Repeats the last status, marked as that of a proxy that shuts down.
+    pub fn set_stopping(&self) {
+        let last = ProxyStatus::from_bytes("", &self.presence.borrow());
+        if let Some(last) = last {
+            self.set_presence(&ProxyStatus { stopping: Some(true), ..last });
+        }
+    }
 }
 
 struct AgentReport {

@@ -1,6 +1,9 @@
 //! Handles an ErrorResponse: decides whether the client sees it, and undoes the bookkeeping for the failed
 //! batch.
 
+use alloc::boxed::Box;
+use alloc::string::String;
+
 use wire::back::{self, TransactionStatus};
 use wire::frame::HEADER_BYTES;
 
@@ -11,6 +14,12 @@ use crate::expect::{ExpectedReply, Requester, UndoAction};
 use crate::plan::SendPlans;
 
 impl Session {
+    /// The SQLSTATE and message of an error that the server's storage has caused since the last call.
+    #[inline]
+    pub fn take_storage_fault(&mut self) -> Option<Box<str>> {
+        self.storage_fault.take()
+    }
+
     pub(super) fn error(
         &mut self,
         message: &Message<'_>,
@@ -21,6 +30,7 @@ impl Session {
         if back::is_fatal(body) {
             return ServerDisposition::Stop(ServerStep::Fatal(message.buffered_len()));
         }
+        self.note_storage_fault(body);
         self.send_local_replies(out);
         self.pipeline.end_copy();
         if self.is_for_client() || self.is_answering(Requester::Commit) {
@@ -46,8 +56,7 @@ impl Session {
                 return ServerDisposition::Discard;
             }
             Some(ExpectedReply::Bind { id } | ExpectedReply::Describe { id, .. }) => {
-                // The statement is missing or its result type has changed. Prepare it again on its next use.
-                if matches!(back::field(body, b'C'), Some(b"0A000" | b"26000")) {
+                if must_prepare_again(body) {
                     backend.invalidate(*id);
                 }
                 self.batch_failed(backend);
@@ -80,6 +89,13 @@ impl Session {
             }
         }
         ServerDisposition::forward_if(self.is_for_client())
+    }
+
+    fn note_storage_fault(&mut self, body: &[u8]) {
+        if is_storage_fault(body) {
+            let field = |tag| String::from_utf8_lossy(back::field(body, tag).unwrap_or_default());
+            self.storage_fault = Some(alloc::format!("{}: {}", field(b'C'), field(b'M')).into());
+        }
     }
 
     fn send_own_error(&mut self, error: &[u8], out: &mut SendPlans) {
@@ -202,10 +218,51 @@ impl Session {
     }
 }
 
+/// Whether the statement is missing, or its result type has changed.
+fn must_prepare_again(error: &[u8]) -> bool {
+    matches!(back::field(error, b'C'), Some(b"0A000" | b"26000"))
+}
+
+/// Whether the server's own files have caused an error. A function can raise any SQLSTATE, and COPY can name any
+/// file, so the source file of the error counts too.
+fn is_storage_fault(error: &[u8]) -> bool {
+    let code = back::field(error, b'C').unwrap_or_default();
+    match back::field(error, b'F').unwrap_or_default() {
+        b"md.c" | b"relmapper.c" | b"slru.c" => {
+            code.starts_with(b"58") || matches!(code, b"42501" | b"53100" | b"XX001")
+        }
+        // These pass on the errors of another server.
+        b"connection.c" | b"dblink.c" => false,
+        file => !file.starts_with(b"pl") && matches!(code, b"XX001" | b"XX002"),
+    }
+}
+
 /// The ID of the statement that a Parse would have prepared.
 fn prepared_id(undo: &[UndoAction]) -> Option<u64> {
     undo.iter().find_map(|undo| match undo {
         UndoAction::Prepared(id) => Some(*id),
         _ => None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_cannot_raise_a_storage_fault() {
+        for (code, file, expected) in [
+            ("58P01", "md.c", true),
+            ("XX001", "bufmgr.c", true),
+            ("58P01", "copyfrom.c", false),
+            ("XX001", "pl_exec.c", false),
+            ("42601", "scan.l", false),
+        ] {
+            assert_eq!(
+                is_storage_fault(alloc::format!("C{code}\0F{file}\0\0").as_bytes()),
+                expected,
+                "{code} {file}"
+            );
+        }
+    }
 }

@@ -190,6 +190,17 @@ impl EtcdClient {
         Ok(answer["succeeded"] == true)
     }
 
+    /// Tests whether etcd would accept a write. The transaction passes the checks of quota and permissions, and goes
+    /// through etcd's Raft log. Its comparison always fails, so it uses up no space.
+    pub async fn test_write(&self, until: Instant) -> Result<(), EtcdUnavailable> {
+        let key = encode(self.beside("mark").as_bytes());
+        let body = json!({
+            "compare": [{ "key": key, "target": "VERSION", "result": "LESS", "version": "0" }],
+            "success": [{ "request_put": { "key": key, "value": encode(b"test") } }],
+        });
+        self.ask("/v3/kv/txn", &body, until).await.map(drop)
+    }
+
     /// Reads the key `member/NODE`.
     pub async fn read_member_record(
         &self,

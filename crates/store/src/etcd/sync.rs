@@ -26,6 +26,11 @@ const WATCH_GRACE: Duration = Duration::from_millis(50);
 const WATCH_IDLE_LIMIT: Duration = Duration::from_secs(30);
 /// Interval between requests for etcd's version: while it is unknown, and afterwards.
 const VERSIONS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
+/// Interval between tests of a write: after a success, and after a failure.
+const WRITE_TESTS: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(2));
+const WRITE_TEST_LIMIT: Duration = Duration::from_secs(1);
+/// This many failed tests in a row are reported.
+const WRITE_FAILURES_MIN: u32 = 3;
 
 #[derive(Debug, thiserror::Error)]
 enum SyncError {
@@ -68,6 +73,8 @@ pub(super) struct EtcdSync {
     disk_verified: AtomicBool,
     /// Allows only one `note_revision` call at a time.
     revision_fetch: tokio::sync::Mutex<()>,
+    /// Why etcd refuses writes although it serves reads.
+    write_error: watch::Sender<Option<String>>,
 }
 
 impl EtcdSync {
@@ -92,6 +99,7 @@ impl EtcdSync {
             turn: tokio::sync::Mutex::default(),
             disk_verified: AtomicBool::new(false),
             revision_fetch: tokio::sync::Mutex::default(),
+            write_error: watch::Sender::default(),
         }
     }
 
@@ -191,8 +199,9 @@ impl EtcdSync {
 
     fn mark_available(&self) {
         self.health.send_if_modified(|h| {
-            let changed = h.leader != EXTERNAL_LEADER || h.trouble.is_some();
-            (h.leader, h.trouble) = (EXTERNAL_LEADER, None);
+            let trouble = self.write_error.borrow().clone();
+            let changed = h.leader != EXTERNAL_LEADER || h.trouble != trouble;
+            (h.leader, h.trouble) = (EXTERNAL_LEADER, trouble);
             changed
         });
     }
@@ -294,6 +303,7 @@ impl EtcdSync {
             h.write_us = write_us;
             false
         });
+        self.write_error.send_replace(None);
         self.mark_available();
     }
 
@@ -384,6 +394,29 @@ impl EtcdSync {
         }
     }
 
+    /// Reports an etcd that accepts no writes, before a failover needs one. Never returns.
+    async fn test_writes(&self) {
+        let mut failures = 0_u32;
+        loop {
+            sleep(if failures == 0 { WRITE_TESTS.0 } else { WRITE_TESTS.1 }).await;
+            let error = self.client.test_write(Instant::now() + WRITE_TEST_LIMIT).await.err();
+            failures = if error.is_some() { failures.saturating_add(1) } else { 0 };
+            let mut error = error.filter(|_| failures >= WRITE_FAILURES_MIN);
+            // If reads fail too, the watch reports that.
+            if error.is_some() && self.read(Instant::now() + READ_LIMIT).await.is_err() {
+                (error, failures) = (None, 0);
+            }
+            let error = error.map(|error| format!("TAN0222: etcd accepts no writes ({})", error.why));
+            let earlier = self.write_error.send_replace(error.clone());
+            if let (None, Some(why)) = (&earlier, &error) {
+                tracing::error!("{why}");
+            }
+            if earlier != error {
+                let _ = self.read(Instant::now() + READ_LIMIT).await;
+            }
+        }
+    }
+
     /// Fails if the local copy's revision is lower than the one that this member last recorded in etcd. The
     /// disk was then restored, and might have lost election promises.
     async fn compare(&self, persisted: PersistedRevision) -> Result<(), SyncError> {
@@ -467,6 +500,7 @@ pub(super) async fn run(
         tokio::select! {
             () = serving => None,
             () = sync.follow_versions() => None,
+            () = sync.test_writes() => None,
             ended = sync.follow() => ended.err(),
         }
     };

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use api::operations::{RestartBody, ScheduleBody};
-use api::requests::{FailoverBody, Problem, SwitchoverBody};
+use api::requests::{FailoverBody, SwitchoverBody};
 use axum::body::{Bytes, to_bytes};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use cluster::Problem;
 use cluster::command::Change;
 use cluster::plan::Task;
 use cluster::report::ServerState;

@@ -323,7 +323,7 @@ mod tests {
     fn wal_position_change_alone_triggers_no_event() {
         let member = |lsn: &str, state: &str| api::status::MemberStatus {
             lsn: lsn.to_string(),
-            state: state.to_string(),
+            state: serde_json::from_value(state.into()).unwrap(),
             ..Default::default()
         };
         let status = |m| without_measurements(&Status { members: vec![m], ..Status::default() });

@@ -3,6 +3,7 @@
 
 use api::exposition::MetricsPage;
 use api::proxies::ProxyStatus;
+use api::status::{Activity, Role};
 use api::status::{MemberStatus, Status};
 use cluster::operation::OperationKind;
 
@@ -99,7 +100,7 @@ fn proxies(page: &mut MetricsPage, all: &[ProxyStatus]) {
 }
 
 fn control(page: &mut MetricsPage, s: &Status, me: &str) {
-    let role = s.members.iter().find(|m| m.name == me).map_or("", |m| m.role.as_str());
+    let role = s.members.iter().find(|m| m.name == me).map(|m| m.role.to_string()).unwrap_or_default();
     let roles = ["leader", "standby", "witness", "wal-witness"];
     states(
         page,
@@ -107,7 +108,7 @@ fn control(page: &mut MetricsPage, s: &Status, me: &str) {
         "1 for this member's role, 0 for the others: `leader` (primary), `standby`, `witness` or \
          `wal-witness`.",
         &roles,
-        role,
+        &role,
     );
     page.one("term", "gauge", "Current term. Increases with each failover or switchover.", s.term);
     let phases = ["revoking", "elected", "open", "following"];
@@ -154,7 +155,7 @@ fn members(page: &mut MetricsPage, s: &Status, snapshot: &Snapshot, me: &str) {
     let mut each = |name: &str, help: &str, of: &dyn Fn(&MemberStatus) -> f64| {
         page.family(name, "gauge", help);
         // Instances of RDS have no agent.
-        let agents = s.members.iter().filter(|m| s.rds.is_none() || m.role == "witness");
+        let agents = s.members.iter().filter(|m| s.rds.is_none() || m.role == Role::Witness);
         agents.for_each(|m| page.value(name, &[("member", &m.name)], of(m)));
     };
     let age =
@@ -172,10 +173,14 @@ fn members(page: &mut MetricsPage, s: &Status, snapshot: &Snapshot, me: &str) {
     each(
         "member_may_lag",
         "1 for each member that is under maintenance, or is a delayed standby that replays its own WAL.",
-        &|m| f64::from(u8::from(m.maintenance || m.is_delayed() && m.state == "catching-up")),
+        &|m| f64::from(u8::from(m.maintenance || m.is_delayed() && m.state == Activity::CatchingUp)),
     );
     page.family("member_state", "gauge", "1 for each member, with its role and state as in `/v1/status`.");
     s.members.iter().for_each(|m| {
-        page.value("member_state", &[("member", &m.name), ("role", &m.role), ("state", &m.state)], 1);
+        page.value(
+            "member_state",
+            &[("member", &m.name), ("role", &m.role.to_string()), ("state", &m.state.to_string())],
+            1,
+        );
     });
 }

@@ -1,15 +1,17 @@
 //! The contents of a notification, as JSON and as text.
 
 use api::Status;
-use api::requests::Problem;
-use cluster::NodeId;
-use failover::notification::ProblemKey;
+use cluster::{NodeId, Problem, ProblemKey};
 use serde::Serialize;
 
 use crate::base::clock;
 use crate::telemetry::scrubber::Scrubber;
 
 const SENTENCE_BYTES_MAX: usize = 500;
+/// Slack splits or truncates a longer `text`.
+const SLACK_CHARS_MAX: usize = 4000;
+/// Discord refuses a longer `content`.
+const DISCORD_CHARS_MAX: usize = 2000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -25,6 +27,7 @@ pub(super) struct Entry {
     kind: Kind,
     code: String,
     subject: String,
+    object: String,
     what: String,
     advice: String,
 }
@@ -42,16 +45,18 @@ pub(super) struct Message {
 
 impl Entry {
     pub fn new(kind: Kind, what: &str) -> Self {
-        Self { kind, code: String::new(), subject: String::new(), what: what.into(), advice: String::new() }
+        let (code, subject, object, advice) = Default::default();
+        Self { kind, code, subject, object, what: what.into(), advice }
     }
 
     /// `problem` is `None` if only another member has seen it.
-    pub fn of_problem(kind: Kind, (code, subject): &ProblemKey, problem: Option<&Problem>) -> Self {
-        let owner = if subject.is_empty() { "the cluster" } else { subject };
+    pub fn of_problem(kind: Kind, key: &ProblemKey, problem: Option<&Problem>) -> Self {
+        let (path, ProblemKey { code, subject, object }) = (key.path(), key.clone());
+        let owner = if path.is_empty() { "the cluster" } else { &path };
         let what = problem
             .map_or(format!("the problem that was reported for {owner}"), |problem| problem.what.clone());
         let advice = problem.filter(|_| kind == Kind::Problem).map(|problem| problem.advice.clone());
-        Self { kind, code: code.clone(), subject: subject.clone(), what, advice: advice.unwrap_or_default() }
+        Self { kind, code, subject, object, what, advice: advice.unwrap_or_default() }
     }
 
     fn text(&self) -> String {
@@ -106,19 +111,48 @@ impl Message {
         )
     }
 
-    /// Slack and Mattermost show the field `text`. A code block turns their markup and mentions off, and the
-    /// characters that work even there are replaced.
+    /// Slack shows the field `text`, and Discord shows `content`.
     pub fn json(&self) -> String {
-        let inert = self.text().replace('`', "'").replace('<', "‹").replace('>', "›");
         let mut document = serde_json::json!(self);
-        document["text"] = format!("```\n{inert}```").into();
+        document["text"] = self.code_block(SLACK_CHARS_MAX).into();
+        document["content"] = self.code_block(DISCORD_CHARS_MAX).into();
+        document["allowed_mentions"] = serde_json::json!({ "parse": [] });
         document.to_string()
+    }
+
+    /// A code block turns markup and mentions off, and the characters that work even there are replaced. The limit is
+    /// in UTF-16 code units, which is the strictest way to count.
+    fn code_block(&self, limit: usize) -> String {
+        const MORE: &str = "The rest does not fit; run 'tanist status'.\n";
+        let inert = self.text().replace('`', "'").replace('<', "‹").replace('>', "›");
+        let mut block = String::from("```\n");
+        for line in inert.split_inclusive('\n') {
+            if block.encode_utf16().count() + line.encode_utf16().count() + MORE.len() + 3 > limit {
+                return block + MORE + "```";
+            }
+            block += line;
+        }
+        block + "```"
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_message_fits_the_limits_of_slack_and_discord() {
+        let entries = (0..60).map(|_| Entry::new(Kind::Event, &"🐘 @everyone ".repeat(30))).collect();
+        let message = Message::new(&NodeId::new("n1").unwrap(), &Status::default(), entries);
+        let document: serde_json::Value = serde_json::from_str(&message.json()).unwrap();
+        for (field, limit) in [("text", 4000), ("content", 2000)] {
+            let text = document[field].as_str().unwrap();
+            assert!((limit / 2..=limit).contains(&text.encode_utf16().count()), "{text}");
+            assert!(text.ends_with("run 'tanist status'.\n```"), "{text}");
+        }
+        assert_eq!(document["allowed_mentions"]["parse"], serde_json::json!([]));
+        assert_eq!(document["entries"].as_array().unwrap().len(), 60);
+    }
 
     #[test]
     fn names_cannot_add_markup_or_lines() {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use api::Status;
 use api::node_stats::ServerStats;
+use api::status::Role;
 use api::status::{MemberStatus, REPORT_AGE_MS_MAX, SyncStatus};
 use cluster::report::Report;
 use cluster::{Lsn, NodeId};
@@ -82,7 +83,7 @@ impl Sampler {
         self.term = self.term.max(status.term);
         let down = (known || new_term).then_some(f32::from(new_term || !status.writable));
         let mut values = vec![(Series::Wal, wal), (Series::NotWritable, down)];
-        for member in status.members.iter().filter(|m| m.role == "standby") {
+        for member in status.members.iter().filter(|m| m.role == Role::Standby) {
             let server = report(&member.name).and_then(|(standby, _)| standby.server.as_ref());
             let unreplayed =
                 server.filter(|s| s.replay > Lsn::ZERO).map_or(0, |s| s.end.bytes_past(s.replay));
@@ -130,7 +131,7 @@ mod tests {
     fn status(writable: bool) -> Status {
         let standby = MemberStatus {
             name: "n2".into(),
-            role: "standby".into(),
+            role: Role::Standby,
             lag_bytes: Some(70),
             ..Default::default()
         };

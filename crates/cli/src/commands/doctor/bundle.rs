@@ -62,11 +62,7 @@ pub async fn write(
 
 /// Only the codes and hosts, because a finding can quote a configuration file and no agent has scrubbed it.
 fn summary(diagnosis: &Diagnosis) -> String {
-    diagnosis
-        .findings
-        .iter()
-        .map(|found| format!("{} {}\n", found.code, found.on.as_deref().unwrap_or_default()))
-        .join("")
+    diagnosis.findings.iter().map(|found| format!("{} {}\n", found.code, found.subject)).join("")
 }
 
 fn save(path: &Path, files: &BTreeMap<String, String>) -> io::Result<()> {

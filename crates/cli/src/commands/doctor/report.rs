@@ -1,11 +1,12 @@
 //! The findings of `doctor` as text.
 
-use doctor::{Diagnosis, Finding, Severity};
+use cluster::{Problem, Severity};
+use doctor::Diagnosis;
 use itertools::Itertools as _;
 
 pub fn render(diagnosis: &Diagnosis, members: &[&str]) -> String {
     let groups = grouped(&diagnosis.findings, members);
-    let risks = groups.iter().filter(|group| group[0].level != Severity::Info).count();
+    let risks = groups.iter().filter(|group| group[0].severity != Severity::Info).count();
     let found = match risks {
         0 => "No risks found".to_string(),
         1 => "1 risk found".to_string(),
@@ -24,14 +25,14 @@ pub fn render(diagnosis: &Diagnosis, members: &[&str]) -> String {
 }
 
 /// Groups the findings whose impact and fix differ only in the names of members. No group is empty.
-fn grouped<'a>(findings: &'a [Finding], members: &[&str]) -> Vec<Vec<&'a Finding>> {
+fn grouped<'a>(findings: &'a [Problem], members: &[&str]) -> Vec<Vec<&'a Problem>> {
     let words = |text: &'a str| -> Vec<&'a str> {
         text.split(|c: char| !c.is_alphanumeric() && c != '-')
             .filter(|word| !members.contains(word))
             .collect()
     };
-    let key = |found: &'a Finding| (found.level, &found.code, words(&found.then), words(&found.fix));
-    let mut groups: Vec<Vec<&Finding>> = Vec::new();
+    let key = |found: &'a Problem| (found.severity, &found.code, words(&found.impact), words(&found.advice));
+    let mut groups: Vec<Vec<&Problem>> = Vec::new();
     for found in findings {
         match groups.iter_mut().find(|group| key(group[0]) == key(found)) {
             Some(group) => group.push(found),
@@ -41,9 +42,9 @@ fn grouped<'a>(findings: &'a [Finding], members: &[&str]) -> Vec<Vec<&'a Finding
     groups
 }
 
-fn describe(group: &[&Finding]) -> String {
+fn describe(group: &[&Problem]) -> String {
     let first = group[0];
-    let level = match first.level {
+    let level = match first.severity {
         Severity::Critical => "CRITICAL",
         Severity::Warning => "WARNING",
         Severity::Info => "INFO",
@@ -53,15 +54,18 @@ fn describe(group: &[&Finding]) -> String {
         first.code,
         group.iter().map(|found| &found.what).unique().join(".\n  Also:   ")
     );
-    if !first.then.is_empty() {
-        out += &format!("\n  Impact: {}", first.then);
+    if !first.impact.is_empty() {
+        out += &format!("\n  Impact: {}", first.impact);
     }
-    let others =
-        if group.iter().all(|found| found.fix == first.fix) { "" } else { ", and likewise for the others" };
-    out += &format!("\n  Fix:    {}{others}.", first.fix);
-    for command in group.iter().filter_map(|found| found.command.as_ref()).unique() {
-        let hosts =
-            group.iter().filter(|found| found.command.as_ref() == Some(command)).flat_map(|found| &found.on);
+    let others = if group.iter().all(|found| found.advice == first.advice) {
+        ""
+    } else {
+        ", and likewise for the others"
+    };
+    out += &format!("\n  Fix:    {}{others}.", first.advice);
+    let commands = || group.iter().filter_map(|found| found.command.as_ref());
+    for command in commands().map(|command| &command.line).unique() {
+        let hosts = commands().filter(|other| other.line == *command).map(|other| &other.on);
         out += &format!(
             "\n  Run on {}, as root or the user that runs PostgreSQL:\n    {command}",
             hosts.unique().join(", ")
@@ -76,16 +80,14 @@ mod tests {
 
     #[test]
     fn finding_of_several_members_is_printed_once() {
-        let on = |member: &str| Finding {
-            code: "TAN0756".into(),
-            level: Severity::Warning,
-            what: format!("{member} lacks a library"),
-            then: format!("PostgreSQL will not start on {member}."),
-            fix: "install it".into(),
-            on: Some(member.into()),
-            command: Some("apt install it".into()),
+        let on = |member: &str| {
+            let problem =
+                Problem::new("TAN0756", format!("{member} lacks a library"), "install it").warning();
+            problem
+                .with_impact(format!("PostgreSQL will not start on {member}."))
+                .run(member, "apt install it".into())
         };
-        let findings = [on("db-1"), Finding { fix: "remove it".into(), ..on("db-1") }, on("db-2")];
+        let findings = [on("db-1"), Problem { advice: "remove it".into(), ..on("db-1") }, on("db-2")];
         let groups = grouped(&findings, &["db-1", "db-2"]);
         assert_eq!(groups.iter().map(Vec::len).collect_vec(), [2, 1]);
         let text = describe(&groups[0]);

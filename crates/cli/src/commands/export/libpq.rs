@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
 use api::proxies::MemberProxy;
+use api::status::Activity;
 use api::{Client, Status};
 use integrations::Address;
 use integrations::libpq::{Connection, ConnectionString, SessionTarget, Timeouts};
@@ -121,7 +122,7 @@ fn proxies(status: &Status, read: bool) -> Vec<(&str, Option<Address>)> {
             Some(own) => listener(own, read).map(|at| if is_wildcard(&at) { at_server(at) } else { at }),
             // Include a member that is down, as it may return. Assume that its proxy uses the same port as
             // the others.
-            None if member.state == "unreachable" => {
+            None if member.state == Activity::Unreachable => {
                 status.member_proxies.iter().find_map(|other| listener(other, read)).map(at_server)
             }
             None => None,
@@ -156,7 +157,7 @@ mod tests {
     fn proxies_are_listed_at_the_addresses_that_other_hosts_reach() {
         let member = |(name, state): (&str, &str)| MemberStatus {
             name: name.into(),
-            state: state.into(),
+            state: crate::fixtures::word(state),
             postgres: format!("{name}:5432"),
             ..MemberStatus::default()
         };

@@ -1,6 +1,7 @@
 //! `export haproxy` and `export pgbouncer`.
 
 use anyhow::{Result, anyhow, bail};
+use api::status::Role;
 use api::{Client, Status};
 use integrations::haproxy::{HealthCheck, Listeners};
 use integrations::{Address, Server};
@@ -53,14 +54,14 @@ pub(super) fn servers(status: &Status) -> Result<Vec<Server>> {
             "TAN0920: this export does not support RDS clusters, because only the Tanist proxy disconnects from a former primary in time. Set one up with 'tanist certs proxy'"
         );
     }
-    let data = status.members.iter().filter(|m| matches!(m.role.as_str(), "leader" | "standby"));
+    let data = status.members.iter().filter(|m| matches!(m.role, Role::Leader | Role::Standby));
     if let Some(m) = data.clone().find(|m| !m.postgres.is_empty() && Address::parse(&m.postgres).is_none()) {
         return Err(unwritable(&format!("the address {:?} of {} is not a host:port", m.postgres, m.name)));
     }
     let server = |m: &api::status::MemberStatus| {
         let postgres = Address::parse(&m.postgres)?;
         let api = Address::parse(&m.api).filter(|api| !is_local(api) || is_local(&postgres));
-        Some(Server { name: m.name.clone(), postgres, api, is_primary: m.role == "leader" })
+        Some(Server { name: m.name.clone(), postgres, api, is_primary: m.role == Role::Leader })
     };
     let all: Vec<Server> = data.filter_map(server).collect();
     if all.is_empty() {
@@ -116,7 +117,7 @@ mod tests {
     fn loopback_agent_address_is_used_for_health_checks_only_if_postgres_is_on_loopback() {
         let member = |name: &str, role: &str, postgres: &str, api: &str| MemberStatus {
             name: name.to_string(),
-            role: role.to_string(),
+            role: crate::fixtures::word(role),
             postgres: postgres.to_string(),
             api: api.to_string(),
             ..MemberStatus::default()

@@ -3,6 +3,7 @@
 use anyhow::Result;
 use api::{Client, Status, endpoints};
 use cluster::Settings;
+use itertools::Itertools as _;
 use os::is_loopback;
 use postgres::config::hba;
 
@@ -29,6 +30,23 @@ pub async fn warn(client: &Client) {
     if let Ok(status) = client.call(endpoints::status()).await {
         warnings(&status).for_each(|warning| output::print(&warning));
     }
+}
+
+/// A warning if the new `line` refuses clients without TLS, which some proxies do not offer.
+pub async fn lockout(client: &Client, line: &str) -> Option<String> {
+    let words: Vec<&str> = line.split_whitespace().collect();
+    let ["hostnossl", _, _, "all" | "samehost" | "127.0.0.1/32" | "0.0.0.0/0", "reject"] = words.as_slice()
+    else {
+        return None;
+    };
+    let status = client.call(endpoints::status()).await.ok()?;
+    let affected = status.proxies.iter().filter(|proxy| proxy.lacks_tls && proxy.enforces_hba);
+    let names = affected.map(|proxy| &proxy.name).dedup().join(", ");
+    (!names.is_empty()).then(|| {
+        format!(
+            "Warning: this rule refuses the TCP clients of these proxies, which offer no TLS: {names}. Configure [tls] there, or add 'host all all 127.0.0.1/32 scram-sha-256' with --first."
+        )
+    })
 }
 
 /// A warning if one of the `earlier` rules matches every client of the new `line`.

@@ -12,7 +12,10 @@ use std::time::{Duration, Instant};
 use agent::standby::UNCONFIRMED;
 use anyhow::{Result, anyhow, bail};
 use api::requests::CommandOutcome;
-use api::standby::{FollowBody, LOSS_NOT_ACCEPTED, LinkBody, NOT_YET, PromoteBody, SourceStatus};
+use api::standby::{FollowBody, LOSS_NOT_ACCEPTED, LinkBody, NOT_YET, PromoteBody};
+use api::status::Activity;
+use api::status::Role;
+use api::status::SourceStatus;
 use api::{Client, ClientError, Status, endpoints};
 
 use super::POLL_INTERVAL;
@@ -141,7 +144,9 @@ pub async fn follow(client: &Client, args: &FollowArgs, yes: bool, json: bool) -
     // Wait for a running standby: only then can the other cluster verify that this one stopped accepting
     // writes.
     let answers = |s: &Status| {
-        s.members.iter().any(|m| ["streaming", "waiting", "cloning"].contains(&m.state.as_str()))
+        s.members
+            .iter()
+            .any(|m| matches!(m.state, Activity::Streaming | Activity::Waiting | Activity::Cloning))
     };
     let now =
         wait_until(client, "demotion", |s| s.term >= done.term && s.source.is_some() && answers(s)).await?;
@@ -202,9 +207,9 @@ async fn wait_until(client: &Client, what: &str, holds: impl Fn(&Status) -> bool
 /// `tanist site` in a standby cluster.
 pub fn show(status: &Status, source: &SourceStatus, json: bool) -> Result<ExitCode> {
     let mut rows = vec![["member", "state", "timeline", "WAL end", "lag"].map(String::from).to_vec()];
-    rows.extend(status.members.iter().filter(|m| m.role == "standby").map(|m| {
+    rows.extend(status.members.iter().filter(|m| m.role == Role::Standby).map(|m| {
         let lacks = m.lag_bytes.map_or("unknown".into(), |bytes| format!("{bytes} bytes"));
-        vec![m.name.clone(), m.state.clone(), m.timeline.to_string(), m.lsn.clone(), lacks]
+        vec![m.name.clone(), m.state.to_string(), m.timeline.to_string(), m.lsn.clone(), lacks]
     }));
     let text = format!("{}: {}\n\n{}", status.cluster, summary::follows(source), output::table(&rows));
     output::finish(json, &serde_json::json!({ "source": source, "members": status.members }), &text)

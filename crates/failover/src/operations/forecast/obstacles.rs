@@ -9,9 +9,9 @@ use alloc::vec::Vec;
 use cluster::command::{Member, MemberState};
 use cluster::manual_promotion::ManualPromotion;
 use cluster::recruited::is_valid;
-use cluster::report::{Report, ReportedProblem, ServerReport};
+use cluster::report::{Report, ServerReport};
 use cluster::state::Phase;
-use cluster::{ClusterState, MemberId, NodeId};
+use cluster::{ClusterState, MemberId, NodeId, Problem};
 
 use super::evidence::{expected_evidence, required_position};
 use super::failover::{FailoverRequest, failover, has_lost_wal};
@@ -21,7 +21,7 @@ use crate::verdict::list;
 
 /// The problems of the reachable members' copies, each with the way forward.
 #[must_use]
-pub fn obstacles(snapshot: ClusterSnapshot<'_>) -> Vec<ReportedProblem> {
+pub fn obstacles(snapshot: ClusterSnapshot<'_>) -> Vec<Problem> {
     let state = snapshot.state;
     let mut all = Vec::new();
     if state.rds.is_some() || state.standby().is_some() {
@@ -35,14 +35,11 @@ pub fn obstacles(snapshot: ClusterSnapshot<'_>) -> Vec<ReportedProblem> {
         };
         let Some(server) = &report.server else { continue };
         if let Some(damage) = server.wal_damage.filter(|_| member.state != MemberState::Clone) {
-            all.push(ReportedProblem {
-                code: "TAN0659".into(),
-                what: format!("{} cannot read its WAL between {} and {}", id.node, damage.at, damage.reached),
-                advice:
-                    "check its storage and memory, and those of the primary; it is repaired automatically \
-                         while a primary runs"
-                        .into(),
-            });
+            let what =
+                format!("{} cannot read its WAL between {} and {}", id.node, damage.at, damage.reached);
+            let advice = "check its storage and memory, and those of the primary; it is repaired automatically \
+                while a primary runs";
+            all.push(Problem::new("TAN0659", what, advice).on(&id.node));
         }
         if member.state == MemberState::Voter
             && !state.election().is_some_and(|it| it.leader == id && it.adopts_parent && it.opened.is_none())
@@ -59,7 +56,7 @@ fn promoted_manually(
     node: &NodeId,
     server: &ServerReport,
     manual: &ManualPromotion,
-) -> ReportedProblem {
+) -> Problem {
     let has_commits = manual.may_have_commits(server);
     let since = if has_commits { "may have committed transactions" } else { "has committed nothing" };
     let what = format!("{node} was promoted manually at {} and {since} since", manual.position.lsn);
@@ -88,11 +85,11 @@ fn promoted_manually(
             None => "bring the other members back online".into(),
         }
     };
-    ReportedProblem { code: "TAN0669".into(), what, advice }
+    Problem::new("TAN0669", what, advice).on(node)
 }
 
 /// Reports a member that is elected again and again, although it is never promoted.
-fn failed_promotions(state: &ClusterState) -> Option<ReportedProblem> {
+fn failed_promotions(state: &ClusterState) -> Option<Problem> {
     const REPORTED_FROM: usize = 3;
     let leader = &state.elections.last()?.leader;
     let failed = state.elections.iter().rev().take_while(|e| e.opened.is_none() && e.leader == *leader);
@@ -100,17 +97,15 @@ fn failed_promotions(state: &ClusterState) -> Option<ReportedProblem> {
         return None;
     }
     let node = &leader.node;
-    Some(ReportedProblem {
-        code: "TAN0468".into(),
-        what: format!("{node} has been elected repeatedly without becoming the primary"),
-        advice: format!(
-            "remove the cause that its agent's log gives, or stop Tanist on {node} so that it is passed over"
-        ),
-    })
+    let what = format!("{node} has been elected repeatedly without becoming the primary");
+    let advice = format!(
+        "remove the cause that its agent's log gives, or stop Tanist on {node} so that it is passed over"
+    );
+    Some(Problem::new("TAN0468", what, advice).on(node))
 }
 
 /// Reports an election that waits because WAL is unreadable.
-fn unreadable_wal(snapshot: ClusterSnapshot<'_>) -> Option<ReportedProblem> {
+fn unreadable_wal(snapshot: ClusterSnapshot<'_>) -> Option<Problem> {
     let state = snapshot.state;
     if state.leadership.phase != Phase::Revoking {
         return None;
@@ -140,11 +135,7 @@ fn unreadable_wal(snapshot: ClusterSnapshot<'_>) -> Option<ReportedProblem> {
     if let Some(command) = working_command(snapshot, None) {
         advice += &format!("; to give up the commits in it, {command}");
     }
-    Some(ReportedProblem {
-        code: "TAN0688".into(),
-        what: format!("no primary can be elected: {why}"),
-        advice,
-    })
+    Some(Problem::new("TAN0688", format!("no primary can be elected: {why}"), advice))
 }
 
 /// The least destructive command that would elect a primary, as a phrase. `to` is the candidate, if it matters.

@@ -1,9 +1,9 @@
 //! The document of `/v1/status`: the primary, the members, and what is wrong. The crate `assess` computes it.
 
+mod member;
 mod settled;
 
-use std::collections::BTreeMap;
-
+use cluster::Problem;
 use cluster::rds::Policy;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,10 +11,9 @@ use serde::{Deserialize, Serialize};
 use crate::failover_readiness::FailoverReadiness;
 use crate::operations::{PlanStatus, RunningOperation};
 use crate::proxies::{MemberProxy, ProxyStatus};
-use crate::requests::Problem;
-use crate::standby::SourceStatus;
 
-pub use crate::routes::REPORT_AGE_MS_MAX;
+pub use member::{Activity, MemberStatus, Role, Standing, minority};
+pub use route::routes::REPORT_AGE_MS_MAX;
 
 /// The value of [`Status::switchover`] until a target is chosen.
 pub const ANY_STANDBY: &str = "anybody";
@@ -37,6 +36,9 @@ pub struct Status {
     pub since_ms: u64,
     /// Why the current term began, in one sentence.
     pub why: String,
+    /// Whether the current term began with a failover, as opposed to a switchover or the creation of the cluster.
+    #[serde(default)]
+    pub after_failover: bool,
     /// Whether a new client can log in to the primary and commit.
     pub writable: bool,
     /// The durability mode.
@@ -62,6 +64,9 @@ pub struct Status {
     pub members: Vec<MemberStatus>,
     /// Current problems, each with advice.
     pub problems: Vec<Problem>,
+    /// The problems that an operator has accepted, which `problems` leaves out; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accepted: Vec<AcceptedProblem>,
     /// Failover readiness; empty while the cluster is not writable.
     #[serde(default)]
     pub outlook: FailoverReadiness,
@@ -92,6 +97,15 @@ pub struct Status {
     /// The state of backups; absent if they are off, and in a standby cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backups: Option<BackupSummary>,
+}
+
+/// An entry of the setting `accepted_problems`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AcceptedProblem {
+    /// The code, and the subject and object if there are any, as in `TAN0758 db1/slot:warehouse`.
+    pub key: String,
+    /// The problem; null while it is absent.
+    pub problem: Option<Problem>,
 }
 
 /// The last backup, archived WAL file and proven restore. Times are in Unix milliseconds.
@@ -138,53 +152,17 @@ pub struct SyncStatus {
     pub acks: u32,
 }
 
-/// The status of one member.
+/// The status of the source cluster that a standby cluster follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct MemberStatus {
-    /// Name of the member.
-    pub name: String,
-    /// `leader` (the primary), `standby`, `witness` or `wal-witness`.
-    pub role: String,
-    /// `running`, `streaming`, `catching-up`, `starting`, `cloning`, `rewinding`, `waiting`, `stopped`,
-    /// `quarantined` or `unreachable`.
+pub struct SourceStatus {
+    /// Name of the source cluster.
+    pub cluster: String,
+    /// `writable`, `demoted`, `leaderless`, `unreachable` or `not asked yet`.
     pub state: String,
-    /// Current timeline; 0 if unknown.
-    pub timeline: u32,
-    /// End of the member's WAL; `0/0` if unknown.
-    pub lsn: String,
-    /// Bytes of the primary's WAL that the member has not received; null if unknown.
-    pub lag_bytes: Option<u64>,
-    /// Replay lag in milliseconds; null if unknown.
-    pub replay_lag_ms: Option<u64>,
-    /// Whether the member is a synchronous standby.
-    pub sync: bool,
-    /// Address of the agent's HTTP API.
-    pub api: String,
-    /// Address of PostgreSQL.
-    pub postgres: String,
-    /// Progress of a long operation, such as a base backup.
-    pub progress: Option<String>,
-    /// Membership state: `registered`, `rebuild` (being rewound or cloned), `catch-up`, `voter` (caught up),
-    /// `quarantined` or `written-off` (declared lost). RDS instances may be `wanted` (not yet created),
-    /// `deposed` (a former primary) or `orphan` (a read replica of a former primary).
-    pub standing: String,
-    /// The member's current error, if any.
-    pub trouble: Option<String>,
-    /// The member's tags.
-    pub tags: BTreeMap<String, String>,
-    /// Tanist version; empty if unknown.
-    #[serde(default)]
-    pub build: String,
-    /// Whether the member is under maintenance, so that its absence is not reported as a problem.
-    #[serde(default)]
-    pub maintenance: bool,
-    /// Remarks for display, such as maintenance, tags and settings pending a restart; may be empty.
-    #[serde(default)]
-    pub note: String,
-    /// Whether the member votes in the embedded state store; null with etcd. A new member votes once it has
-    /// received the cluster state.
-    #[serde(default)]
-    pub store_voter: Option<bool>,
+    /// Address at which the source cluster responded.
+    pub address: Option<String>,
+    /// Whether promotion of this standby cluster has been requested.
+    pub promoting: bool,
 }
 
 impl Status {
@@ -209,41 +187,4 @@ impl Status {
         }
         self.members.iter().find_map(MemberStatus::why_unhealthy)
     }
-}
-
-impl MemberStatus {
-    /// Whether this is a delayed standby.
-    #[must_use]
-    pub fn is_delayed(&self) -> bool {
-        self.tags.contains_key("delay_s")
-    }
-
-    fn why_unhealthy(&self) -> Option<String> {
-        if self.standing == "voter" && matches!(self.state.as_str(), "running" | "streaming") {
-            return None;
-        }
-        Some(format!("{} is {} ({})", self.name, self.state, self.standing))
-    }
-
-    /// Whether the member counts toward the quorum. Without `store_voter`, it does if it has joined and is not in
-    /// a second site.
-    #[must_use]
-    pub fn votes(&self) -> bool {
-        self.store_voter
-            .unwrap_or_else(|| self.standing != "registered" && !self.tags.contains_key("no_vote"))
-    }
-
-    /// Whether the member is a running primary for which its agent reports an error, such as a failed query.
-    #[must_use]
-    pub fn is_unobserved_primary(&self) -> bool {
-        self.role == "leader" && self.state == "running" && self.trouble.is_some()
-    }
-}
-
-/// The numbers of reachable and total voters, if the reachable ones are not a majority.
-#[must_use]
-pub fn minority(members: &[MemberStatus]) -> Option<(usize, usize)> {
-    let voters = || members.iter().filter(|m| m.votes());
-    let (heard, all) = (voters().filter(|m| m.state != "unreachable").count(), voters().count());
-    (all > 0 && heard <= all / 2).then_some((heard, all))
 }

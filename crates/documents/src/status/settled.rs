@@ -2,7 +2,7 @@
 
 use cluster::Durability;
 
-use super::{MemberStatus, Status};
+use super::{Activity, MemberStatus, Role, Status};
 
 /// A member with one of these tags is never a synchronous standby.
 const ASYNCHRONOUS_TAGS: [&str; 3] = ["no_sync", "no_vote", "upstream"];
@@ -30,16 +30,16 @@ impl Status {
 
     fn why_behind(&self, member: &MemberStatus) -> Option<String> {
         // A delayed standby streams only once it has replayed the WAL that it has.
-        if member.is_delayed() && matches!(member.state.as_str(), "catching-up" | "streaming") {
+        if member.is_delayed() && matches!(member.state, Activity::CatchingUp | Activity::Streaming) {
             return None;
         }
         if let Some(why) = member.why_unhealthy() {
             return Some(why);
         }
-        if !matches!(member.role.as_str(), "standby" | "wal-witness") {
+        if !member.role.receives_wal() {
             return None;
         }
-        let primary = self.members.iter().find(|other| other.role == "leader")?;
+        let primary = self.members.iter().find(|other| other.role == Role::Leader)?;
         // A report from before the change of primary still says "streaming".
         if member.timeline < primary.timeline {
             return Some(format!("{} does not follow {} yet", member.name, primary.name));
@@ -68,21 +68,22 @@ impl Status {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::status::Standing;
 
     fn why(change: impl FnOnce(&mut Status)) -> String {
-        let member = |name: &str, role: &str, state: &str| MemberStatus {
+        let member = |name: &str, role: Role, state| MemberStatus {
             name: name.into(),
-            role: role.into(),
-            state: state.into(),
-            standing: "voter".into(),
+            sync: role == Role::Standby,
+            role,
+            state,
+            standing: Standing::Voter,
             timeline: 4,
-            sync: role == "standby",
             ..MemberStatus::default()
         };
         let members = vec![
-            member("n1", "leader", "running"),
-            member("n2", "standby", "streaming"),
-            member("n3", "standby", "streaming"),
+            member("n1", Role::Leader, Activity::Running),
+            member("n2", Role::Standby, Activity::Streaming),
+            member("n3", Role::Standby, Activity::Streaming),
         ];
         let mut status = Status { writable: true, durability: "quorum".into(), members, ..Status::default() };
         change(&mut status);
@@ -96,7 +97,7 @@ mod tests {
         assert_eq!(why(|s| s.switchover = Some("n2".into())), "a switchover is in progress");
         assert!(why(|s| s.writable = false).contains("not writable"));
         assert_eq!(why(|s| s.members[1].timeline = 2), "n2 does not follow n1 yet");
-        assert_eq!(why(|s| s.members[1].state = "starting".into()), "n2 is starting (voter)");
+        assert_eq!(why(|s| s.members[1].state = Activity::Starting), "n2 is starting (voter)");
         assert_eq!(why(|s| s.members[1].sync = false), "n2 is not a synchronous standby yet");
     }
 

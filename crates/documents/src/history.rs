@@ -4,6 +4,7 @@ mod fold;
 
 use std::collections::VecDeque;
 
+use cluster::Reason;
 use cluster::state::HistoryEvent;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -32,6 +33,9 @@ pub struct HistoryEntry {
     /// True if the short history omits the event. Older agents send neither this field nor `summary`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub folded: bool,
+    /// The member whose server a rolling restart has restarted, if that is the event; absent up to release 0.3.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restarted: Option<String>,
 }
 
 impl HistoryEntry {
@@ -53,7 +57,21 @@ pub fn entries(
     history.iter().zip(summaries).filter(move |(e, _)| e.revision > since).map(|(e, summary)| {
         let (term, by, what) = (e.term.0, e.by.to_string(), e.reason.to_string());
         let (folded, requester) = (summary.is_none(), e.requester.clone());
-        (e, HistoryEntry { at_ms: e.at_ms, term, revision: e.revision, by, requester, what, summary, folded })
+        let restarted = if let Reason::Restarted(node) = &e.reason { Some(node.to_string()) } else { None };
+        (
+            e,
+            HistoryEntry {
+                at_ms: e.at_ms,
+                term,
+                revision: e.revision,
+                by,
+                requester,
+                what,
+                summary,
+                folded,
+                restarted,
+            },
+        )
     })
 }
 

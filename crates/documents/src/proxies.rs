@@ -7,7 +7,7 @@ pub mod clients;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::certificates::FileExpiry;
+use crate::expiry::FileExpiry;
 use crate::units;
 
 /// The status of one proxy.
@@ -75,6 +75,45 @@ pub struct ProxyStatus {
     /// The busiest pools, at most eight.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<PoolStatus>,
+    /// Up to three pools whose logins or statements keep failing through a fault of the server.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failures: Vec<PoolFailure>,
+    /// The last refusal, if the cluster's `pg_hba.conf` rules have refused every recent login.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub locked_out: Option<String>,
+    /// Whether the proxy listens on TCP and offers its clients no TLS.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_tls: bool,
+    /// Whether the proxy is shutting down; absent up to release 0.3.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stopping: Option<bool>,
+    /// Only between agents: how the proxy has ended without shutting down.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub loss: Option<ProxyLoss>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ProxyLoss {
+    Vanished,
+    KeepsRestarting,
+}
+
+/// Errors that the clients of one pool keep getting.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct PoolFailure {
+    /// The user name.
+    pub user: String,
+    /// The database name.
+    pub database: String,
+    /// The address of the server.
+    pub server: String,
+    /// Whether logins fail, as opposed to statements.
+    pub at_login: bool,
+    /// The SQLSTATE and the beginning of the last error message.
+    pub error: String,
 }
 
 /// The connections of one pool of a proxy.
@@ -187,14 +226,14 @@ impl From<ProxyStatus> for MemberProxy {
 }
 
 impl ProxyStatus {
-    /// Leaves out as many pools as necessary for an agent to accept the report.
+    /// Leaves out as many pools and pins as necessary for an agent to accept the report.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         const BYTES_MAX: usize = 4000;
         let mut report = self.clone();
         loop {
             let bytes = serde_json::to_vec(&report).unwrap_or_default();
-            if bytes.len() <= BYTES_MAX || report.pools.pop().is_none() {
+            if bytes.len() <= BYTES_MAX || (report.pools.pop().is_none() && report.pins.pop().is_none()) {
                 return bytes;
             }
         }
@@ -204,7 +243,7 @@ impl ProxyStatus {
     #[must_use]
     pub fn from_bytes(name: &str, body: &[u8]) -> Option<Self> {
         let said: Self = serde_json::from_slice(body).ok()?;
-        Some(Self { name: name.to_string(), ..said })
+        Some(Self { name: name.to_string(), loss: None, ..said })
     }
 
     /// A summary such as `40 clients, 28 active, 12 held for 300 ms`.

@@ -26,7 +26,7 @@ pub struct Diagnostics {
     /// Expiry of the member's certificate or its CA, whichever is earlier, in Unix milliseconds.
     pub certificate_ends_ms: Option<u64>,
     /// Expiry of each certificate and revocation list in the host's configuration.
-    pub expiries: Vec<crate::certificates::FileExpiry>,
+    pub expiries: Vec<crate::expiry::FileExpiry>,
     /// For the fingerprint of each trusted CA, whether the member has its private key.
     pub authorities: BTreeMap<String, bool>,
     /// Whether a password rotation is unfinished, so both old and new passwords are valid.
@@ -89,6 +89,19 @@ pub struct SkippedCheck {
     pub what: String,
     /// Reason that the check was skipped.
     pub why: String,
+    /// Whether the check was attempted and failed, as opposed to being left out on purpose.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub failed: bool,
+}
+
+impl SkippedCheck {
+    pub fn omitted(what: impl ToString, why: impl ToString) -> Self {
+        Self { what: what.to_string(), why: why.to_string(), failed: false }
+    }
+
+    pub fn failed(what: impl ToString, why: impl ToString) -> Self {
+        Self { failed: true, ..Self::omitted(what, why) }
+    }
 }
 
 /// The result of a test login.

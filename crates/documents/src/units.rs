@@ -26,6 +26,18 @@ pub fn bytes(n: u64) -> String {
     }
 }
 
+/// Joins names as in `n1, n2 and n3`.
+pub fn names<S: AsRef<str>>(all: &[S]) -> String {
+    match all {
+        [] => String::new(),
+        [one] => one.as_ref().to_string(),
+        [first @ .., last] => {
+            let first: Vec<&str> = first.iter().map(AsRef::as_ref).collect();
+            format!("{} and {}", first.join(", "), last.as_ref())
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

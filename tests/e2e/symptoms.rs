@@ -1,0 +1,135 @@
+//! Harm that no heartbeat shows is reported without `tanist doctor`, and an outage is recorded in full.
+
+use std::fs;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use api::Status;
+use fault_matrix::fault;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::harness::{TestCluster, local_sql, run_test, tanist, try_tanist, wait_until};
+
+fn keys(status: &Status) -> Vec<String> {
+    status.problems.iter().map(|problem| problem.key().to_string()).collect()
+}
+
+async fn wait_for(cluster: &TestCluster, key: &str) {
+    cluster.wait_until(key, |status| keys(status).iter().any(|found| found.starts_with(key))).await;
+}
+
+#[test]
+fn harm_is_reported_unasked_and_can_be_accepted_for_one_subject() {
+    run_test(async {
+        let cluster = TestCluster::begin("symptoms", 3).await;
+        let (primary, standby, term) =
+            (cluster.leader().await, cluster.standby().await, cluster.term().await);
+        local_sql(&cluster, &primary, "CREATE UNLOGGED TABLE cache ()");
+        accepted_role_hides_no_other(&cluster).await;
+        failing_statements_are_reported(&cluster).await;
+
+        local_sql(&cluster, &standby, "SELECT pg_wal_replay_pause()");
+        cluster.stage.stop_proxy();
+        wait_for(&cluster, &format!("TAN0765 {}", standby.name)).await;
+        local_sql(&cluster, &standby, "SELECT pg_wal_replay_resume()");
+        // Only the rare checks find this.
+        wait_for(&cluster, "TAN0761").await;
+        let status =
+            cluster.wait_until("resumed replay", |s| s.problems.iter().all(|p| p.code != "TAN0765")).await;
+        assert!(status.problems.iter().all(|problem| problem.code != "TAN0864"), "{status:?}");
+        assert_eq!(cluster.term().await, term);
+        cluster.end().await;
+    });
+}
+
+async fn accepted_role_hides_no_other(cluster: &TestCluster) {
+    let primary = cluster.leader().await;
+    let weaken = |role: &str| {
+        local_sql(
+            cluster,
+            &primary,
+            &format!("CREATE ROLE {role}; ALTER ROLE {role} SET synchronous_commit = off"),
+        )
+    };
+    weaken("metrics");
+    wait_for(cluster, "TAN0760 role:metrics").await;
+    for refused in [["TAN0760", "role:other"], ["TAN0610", ""]] {
+        let error = try_tanist(cluster, &[&["problem", "accept"], &refused[..]].concat()).unwrap_err();
+        assert!(error.contains("TAN0015"), "{error}");
+    }
+    tanist(cluster, &["problem", "accept", "TAN0760", "role:metrics"]);
+    weaken("billing");
+    let has = |status: &Status, key: &str| keys(status).iter().any(|found| found == key);
+    let only_second = |s: &Status| has(s, "TAN0760 role:billing") && !has(s, "TAN0760 role:metrics");
+    cluster.wait_until("only the second role", only_second).await;
+    tanist(cluster, &["problem", "reopen", "TAN0760", "role:metrics"]);
+    wait_for(cluster, "TAN0760 role:metrics").await;
+    local_sql(cluster, &primary, "DROP ROLE metrics, billing");
+}
+
+/// The primary loses the file of a table. A client that raises the same SQLSTATE itself is not reported.
+async fn failing_statements_are_reported(cluster: &TestCluster) {
+    let (primary, url) = (cluster.leader().await, cluster.stage.document().write_url);
+    let psql = |sql: &str| {
+        let output =
+            Command::new(cluster.stage.plan.pg_bin.join("psql")).args(["-XqAt", &url, "-c", sql]).output();
+        String::from_utf8(output.unwrap().stdout).unwrap().trim().to_string()
+    };
+    let file = psql("CREATE TABLE lost (); SELECT pg_relation_filepath('lost')");
+    fs::remove_file(cluster.stage.plan.node_dir(&primary).join("pgdata").join(file)).unwrap();
+    let reported = || {
+        psql("TABLE lost");
+        psql("DO $$ BEGIN RAISE 'forged' USING ERRCODE = 'XX001'; END $$");
+        let text = tanist(cluster, &["problem", "list"]);
+        assert!(!text.contains("forged"), "{text}");
+        text.contains("TAN0862") && text.contains("58P01")
+    };
+    wait_until(reported, "the failing statements").await;
+}
+
+#[test]
+fn lost_proxy_start_error_and_outage_without_a_majority_are_reported() {
+    run_test(async {
+        let cluster = TestCluster::begin("lost-symptoms", 3).await;
+        let (primary, standby) = (cluster.leader().await, cluster.standby().await);
+        cluster.wait_until("the proxy", |status| !status.proxies.is_empty()).await;
+        kill(Pid::from_raw(cluster.stage.proxy_pid().unwrap()), Signal::SIGKILL).unwrap();
+        wait_for(&cluster, "TAN0864").await;
+
+        let began = Instant::now();
+        for node in [&primary, &standby] {
+            fault::kill_node(&cluster.stage, node);
+        }
+        let third =
+            cluster.stage.plan.nodes.iter().find(|n| n.name != primary.name && n.name != standby.name);
+        let log = cluster.stage.plan.node_dir(third.unwrap()).join("tanist.log");
+        wait_until(|| fs::read_to_string(&log).unwrap().contains("TAN0223"), "the lack of a quorum").await;
+        let without_majority = began.elapsed();
+        for node in [&primary, &standby] {
+            cluster.stage.start(node).unwrap();
+        }
+        cluster.whole().await;
+        let recorded = || {
+            let history = tanist(&cluster, &["history"]);
+            let (_, rest) = history.split_once("outage ended: writes resumed after ")?;
+            Some(Duration::from_secs(rest.split(' ').next()?.parse().ok()?))
+        };
+        wait_until(|| recorded().is_some(), "the outage in the history").await;
+        let limit = began.elapsed() + Duration::from_secs(3);
+        assert!((without_majority..limit).contains(&recorded().unwrap()), "{:?}", recorded());
+
+        let standby = cluster.standby().await;
+        let vows = cluster.stage.plan.node_dir(&standby).join("store/vows");
+        fault::kill_node(&cluster.stage, &standby);
+        let contents = fs::read(&vows).unwrap();
+        fs::write(&vows, "damaged").unwrap();
+        cluster.stage.start(&standby).unwrap();
+        cluster.wait_until("the cause", |s| s.problems.iter().any(|p| p.what.contains("cannot start"))).await;
+        fault::kill_node(&cluster.stage, &standby);
+        fs::write(&vows, contents).unwrap();
+        cluster.stage.start(&standby).unwrap();
+        cluster.whole().await;
+        cluster.end().await;
+    });
+}
