@@ -173,6 +173,7 @@ def simulations() -> list[Job]:
     return [
         shell("simulations", "simulations", f"{run} --seeds 1..5001 {reached}.txt", Priority.IDLE),
         shell("simulations", "bad member simulations", f"{run} --bad-member --seeds 1..1001", Priority.IDLE),
+        shell("simulations", "status simulations", f"{run} --promises --seeds 1..1001", Priority.IDLE),
         shell("simulations", "proxy simulations", f"{run} --front --seeds 1..301 {reached}-front.txt", Priority.IDLE),
     ]
 

@@ -47,6 +47,7 @@ mod world;
 pub use base::mutation;
 pub use generate::bad_member::with_bad_member;
 pub use generate::front::generate_with_proxies;
+pub use generate::promises::generate_with_promises;
 pub use generate::{cutover, generate};
 pub use scenario::runner::{ScenarioFailure, check, run};
 pub use scenario::shrink::shrink;

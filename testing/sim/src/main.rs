@@ -14,9 +14,10 @@ const USAGE: &str = concat!(
     "           [--front]                        add proxies and applications\n",
     "           [--cutovers]                     add major upgrades and restores in place\n",
     "           [--bad-member]                   add a member with damaged WAL, a defect or manual promotions\n",
+    "           [--promises]                     test the status instead, while faults last\n",
     "           [--scenarios DIR]                also run the scenario files in DIR\n",
     "           [--reached FILE]                 fail unless every coverage mark in FILE is reached\n",
-    "       sim --replay SEED [--front] [--cutovers] [--bad-member] [--mutation NAME]\n",
+    "       sim --replay SEED [--front] [--cutovers] [--bad-member] [--promises] [--mutation NAME]\n",
     "                                            print the trace of one seed, and shrink it if it fails\n",
     "       sim --scenario FILE [--mutation NAME]   print the trace of one scenario file\n",
     "       sim --list-mutations",
@@ -35,10 +36,14 @@ struct Options {
     front: bool,
     cutovers: bool,
     bad_member: bool,
+    promises: bool,
 }
 
 impl Options {
     fn random_scenario(&self, seed: u64) -> String {
+        if self.promises {
+            return sim::generate_with_promises(seed);
+        }
         let mut scenario = if self.front { generate_with_proxies(seed) } else { generate(seed) };
         if self.bad_member {
             scenario = sim::with_bad_member(&scenario, seed);
@@ -80,6 +85,7 @@ fn wanted(words: &[String]) -> Result<Options, String> {
         front: false,
         cutovers: false,
         bad_member: false,
+        promises: false,
     };
     let mut words = words.iter();
     while let Some(word) = words.next() {
@@ -103,6 +109,7 @@ fn wanted(words: &[String]) -> Result<Options, String> {
             "--front" => w.front = true,
             "--cutovers" => w.cutovers = true,
             "--bad-member" => w.bad_member = true,
+            "--promises" => w.promises = true,
             "--scenarios" => w.scenarios = Some(value()?.clone()),
             "--reached" => w.reached = Some(value()?.clone()),
             other => return Err(format!("'{other}' is not known")),
@@ -244,8 +251,9 @@ fn work(w: &Options, next: &AtomicU64, tally: &Mutex<RunSummary>) {
             let front = if w.front { " --front" } else { "" };
             let cutovers = if w.cutovers { " --cutovers" } else { "" };
             let bad_member = if w.bad_member { " --bad-member" } else { "" };
+            let promises = if w.promises { " --promises" } else { "" };
             println!(
-                "seed {seed}: {first}\n  cargo run --release -p sim -- --replay {seed}{front}{cutovers}{bad_member}{mutation}"
+                "seed {seed}: {first}\n  cargo run --release -p sim -- --replay {seed}{front}{cutovers}{bad_member}{promises}{mutation}"
             );
             if w.first {
                 next.store(w.seeds.end, Ordering::Relaxed);

@@ -6,6 +6,7 @@
 pub mod bad_member;
 pub mod cutover;
 pub mod front;
+pub mod promises;
 
 use std::fmt::Write as _;
 

@@ -3,5 +3,6 @@
 mod advice;
 mod late_state;
 pub mod outage;
+mod promise;
 pub mod runner;
 pub mod shrink;

@@ -154,6 +154,7 @@ impl Interpreter {
                 super::advice::obey(&mut self.world);
                 Ok(())
             }
+            "examine" => super::promise::examine(&mut self.world, line),
             "crowd" => {
                 self.world.refused = operator::crowd(&mut self.world);
                 Ok(())
