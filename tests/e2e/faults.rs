@@ -42,6 +42,7 @@ fn selected_fault_matrix_cells_pass() {
             commit: "under test".into(),
             only: CELLS.map(String::from).to_vec(),
             again: false,
+            second_failure: false,
             time: None,
             jobs: NonZeroU8::MIN,
         };

@@ -48,6 +48,7 @@ pub struct Harness {
     /// Separate disks for WAL and tablespaces, created when a cell first needs them.
     pub volumes: Vec<Disk>,
     pub mode: Durability,
+    pub second_failure: bool,
     /// The number of cells run on this cluster.
     pub cells: u32,
     /// The standby that streams from the other standby, and is therefore not synchronous.
@@ -86,7 +87,9 @@ impl Harness {
             store: None,
         };
         let stage = LocalCluster::up(&options).await?;
-        let harness = Harness { stage, disks, volumes: Vec::new(), mode, cells: 0, cascaded: None };
+        let second_failure = asked.second_failure;
+        let harness =
+            Harness { stage, disks, volumes: Vec::new(), mode, second_failure, cells: 0, cascaded: None };
         let url = harness.url();
         let unhealthy = |why: String| harness.unhealthy(why);
         prepare(&url).await.map_err(unhealthy)?;

@@ -4,11 +4,13 @@ use std::time::{Duration, Instant};
 
 use api::Status;
 use cluster::Durability;
+use drill::server::ConnectTarget;
 use playground::PlaygroundError;
 use playground::clock;
 use playground::layout::PlannedNode;
 use tokio::task::block_in_place;
 
+use crate::availability;
 use crate::cell::{Cell, Fault, ProcessFault, TargetRole};
 use crate::fault::clock::HostClock;
 use crate::fault::link::Direction;
@@ -23,6 +25,10 @@ const RESTART: Duration = Duration::from_secs(1);
 const WRITE_WAL: &str =
     "SELECT count(pg_logical_emit_message(false, 'x', repeat('y', 1000000))) FROM generate_series(1, 60)";
 const WRITE_WAL_LIMIT: Duration = Duration::from_secs(4);
+
+/// A second failure needs a fault that lasts long enough to be noticed, and a promise for some seconds.
+const PROMISE_FAULT_MIN: Duration = Duration::from_secs(8);
+const PROMISE_SECONDS: u32 = 3;
 
 /// The contents of the WAL record that is damaged.
 const MARKER: &str = "to be damaged";
@@ -101,6 +107,8 @@ pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(
         rejoin_standby(harness, victim, clock).await.map_err(|e| format!("while the clocks differ: {e}"))?;
         check_clocks_differ(harness, victim).await?;
     }
+    let tests_promise = harness.second_failure && cell.fault.lasts() >= PROMISE_FAULT_MIN;
+    let promise = if tests_promise { fail_primary_if_promised(harness).await } else { Ok(()) };
     block_in_place(|| drop((active, held)));
     match cell.fault {
         // This fails harmlessly unless the victim is still a running standby.
@@ -131,7 +139,25 @@ pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(
             block_in_place(|| harness.stage.start(node)).map_err(words)?;
         }
     }
-    Ok((began, ended))
+    promise.map(|()| (began, ended))
+}
+
+/// Kills the primary's host if the status keeps promising to tolerate that. Commits must then resume.
+async fn fail_primary_if_promised(harness: &Harness) -> Result<(), String> {
+    let mut primary = None;
+    for _ in 0..PROMISE_SECONDS {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let Some(status) = harness.stage.status().await.filter(|status| status.outlook.may_fail > 0) else {
+            return Ok(());
+        };
+        primary = status.leader;
+    }
+    let primary =
+        harness.stage.plan.node(&primary.unwrap_or_default()).ok_or("the status names no primary")?;
+    block_in_place(|| harness.stage.kill(primary));
+    let resumed = availability::wait_until_commit(&ConnectTarget::new(&harness.url())?).await;
+    block_in_place(|| harness.stage.start(primary)).map_err(|why| why.to_string())?;
+    resumed.map_err(|why| format!("the status promised to tolerate a failure: {why}"))
 }
 
 /// Writes `MARKER` among the commits of the load. If the victim is a standby, pauses its replay, and returns the fault
@@ -274,7 +300,7 @@ impl Victim {
 
 /// Opens a session on `node`.
 async fn reader(harness: &Harness, node: &PlannedNode) -> Option<tokio_postgres::Client> {
-    drill::server::ConnectTarget::new(&harness.stage.url_of(node)).ok()?.connect().await
+    ConnectTarget::new(&harness.stage.url_of(node)).ok()?.connect().await
 }
 
 /// Writes enough WAL to run out of space. Errors are ignored, because the server may crash.

@@ -39,6 +39,9 @@ struct Args {
     /// Repeat cells that have already passed.
     #[arg(long)]
     again: bool,
+    /// Kill the primary's host during a lasting fault, if the status promises to tolerate that.
+    #[arg(long)]
+    second_failure: bool,
     /// Do not start a cell that would end after this time limit.
     #[arg(long, value_name = "SECONDS", value_parser = |text: &str| api::times::duration_in(text, Duration::from_secs(1)))]
     time: Option<Duration>,
@@ -65,6 +68,7 @@ async fn main() -> Result<ExitCode> {
         commit: args.commit.clone(),
         only: args.only.clone(),
         again: args.again,
+        second_failure: args.second_failure,
         time: args.time,
         jobs: args.jobs,
     };

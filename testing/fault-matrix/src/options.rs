@@ -24,6 +24,8 @@ pub struct RunOptions {
     pub only: Vec<String>,
     /// Repeats cells that have already passed.
     pub again: bool,
+    /// Kills the primary during a lasting fault, if the status promises to tolerate that.
+    pub second_failure: bool,
     /// The time limit of the run. A cell is not started if its fault would last beyond it.
     pub time: Option<Duration>,
     /// How many cells run at once, each on its own cluster.
