@@ -25,6 +25,7 @@ struct Process {
     first_seen: Time,
     last_seen: Time,
     is_replaced: bool,
+    has_replaced: bool,
 }
 
 impl LostProxies {
@@ -44,32 +45,38 @@ impl LostProxies {
             now.since(known.last_seen) < if known.is_replaced { PERIOD } else { REMEMBERED }
         });
         let mut lost = BTreeMap::new();
-        for ((name, listens, _), known) in &self.0 {
+        for ((name, listens, started_ms), known) in &self.0 {
             let is_sibling = |(other, _): &(&ProcessId, _)| (&other.0, &other.1) == (name, listens);
             let restarts = self.0.iter().filter(is_sibling).filter(|(_, other)| other.is_replaced).count();
             if restarts >= RESTARTS_MIN {
-                lost.insert((name, listens), ProxyLoss::KeepsRestarting);
+                lost.insert((name, listens), (ProxyLoss::KeepsRestarting, None));
             } else if !known.is_replaced && now.since(known.last_seen) >= ABSENCE {
-                lost.insert((name, listens), ProxyLoss::Vanished);
+                lost.insert((name, listens), (ProxyLoss::Vanished, *started_ms));
             }
         }
-        let status = |((name, listens), loss): ((&String, &String), _)| ProxyStatus {
+        let status = |((name, listens), (loss, started_ms)): ((&String, &String), _)| ProxyStatus {
             name: name.clone(),
             listens: listens.clone(),
             loss: Some(loss),
+            started_ms,
             ..ProxyStatus::default()
         };
         lost.into_iter().map(status).collect()
     }
 
     fn note(&mut self, id: ProcessId, now: Time) {
-        let new = Process { first_seen: now, last_seen: now, is_replaced: false };
+        let new = Process { first_seen: now, last_seen: now, is_replaced: false, has_replaced: false };
         let known = self.0.entry(id.clone()).or_insert(new);
-        *known = Process { first_seen: known.first_seen, ..new };
-        let first_seen = known.first_seen;
-        for (other, earlier) in &mut self.0 {
+        (known.last_seen, known.is_replaced) = (now, false);
+        let Process { first_seen, has_replaced, .. } = *known;
+        let is_predecessor = |(other, earlier): &(&ProcessId, &mut Process)| {
             let has_ended = earlier.last_seen < now && earlier.last_seen <= first_seen;
-            earlier.is_replaced |= (&other.0, &other.1) == (&id.0, &id.1) && has_ended;
+            (&other.0, &other.1) == (&id.0, &id.1) && has_ended && !earlier.is_replaced
+        };
+        // A process replaces one other, so replicas that crash together do not count as restarts.
+        if !has_replaced && let Some((_, earlier)) = self.0.iter_mut().find(is_predecessor) {
+            earlier.is_replaced = true;
+            self.0.entry(id).and_modify(|known| known.has_replaced = true);
         }
     }
 }
@@ -97,6 +104,13 @@ mod tests {
         assert_eq!(losses(&[running, (2, 1, Some(true))], 20), []);
         assert_eq!(losses(&[(1, 1, None)], 20), []);
         assert_eq!(losses(&[running, (19, 19, Some(false))], 20), []);
+    }
+
+    #[test]
+    fn one_new_process_does_not_replace_three() {
+        let running = Some(false);
+        let steps = [(1, 1, running), (1, 2, running), (1, 3, running), (18, 4, running), (19, 4, running)];
+        assert_eq!(losses(&steps, 20), [ProxyLoss::Vanished]);
     }
 
     #[test]

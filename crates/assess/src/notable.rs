@@ -67,7 +67,13 @@ pub fn may_be_hidden(key: &ProblemKey, status: &Status) -> bool {
         let is_down = matches!(member.state, Activity::Unreachable | Activity::Stopped | Activity::Starting);
         member.name == key.subject && is_down && !member.maintenance
     };
+    // Agents up to release 0.3.0 report a problem without its object, and some without their subject.
+    let is_refined = |problem: &Problem| {
+        let has_subject = key.subject.is_empty() || key.subject == problem.subject;
+        problem.code == key.code && key.object.is_empty() && has_subject && problem.key() != *key
+    };
     !is_available(status)
+        || status.problems.iter().any(is_refined)
         || status.members.iter().any(is_unobserved)
         || status
             .accepted

@@ -230,7 +230,7 @@ fn vanished_proxy_is_reported_unless_this_agent_is_connected_to_it() {
     let troubled_proxies = &[ProxyStatus { loss: Some(ProxyLoss::Vanished), ..running[0].clone() }];
     let stalls = Stalls::default();
     let observed = Observed { troubled_proxies, ..Observed::of(&state, &reports, &stalls) };
-    assert_eq!(keys(&super::status(&observed)), ["TAN0864 app1"]);
+    assert_eq!(keys(&super::status(&observed)), ["TAN0864 app1/start:0"]);
     assert_eq!(super::status(&Observed { proxies: &running, ..observed }).problems, []);
 }
 

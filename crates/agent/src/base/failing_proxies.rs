@@ -22,12 +22,12 @@ impl FailingProxies {
         self.0.lock().insert(from.clone(), (proxies, Instant::now()));
     }
 
-    /// The failing proxies without duplicates, sorted by name.
+    /// The failing proxies without duplicates, sorted by name. A lost proxy can have the name of a running one.
     pub fn all(&self) -> Vec<ProxyStatus> {
         let mut heard = self.0.lock();
         heard.retain(|_, (proxies, at)| !proxies.is_empty() && at.elapsed() < AGE_MAX);
         let all = heard.values().flat_map(|(proxies, _)| proxies);
-        let unique: BTreeMap<_, _> = all.map(|p| ((&p.name, &p.listens), p)).collect();
+        let unique: BTreeMap<_, _> = all.map(|p| ((&p.name, &p.listens, p.loss.is_some()), p)).collect();
         unique.into_values().take(PROXIES_MAX).cloned().collect()
     }
 }

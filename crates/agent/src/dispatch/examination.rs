@@ -6,6 +6,7 @@ use api::Status;
 use api::diagnostics::{DatabaseDiagnostics, Diagnostics};
 use api::status::{Activity, Role};
 use cluster::Problem;
+use cluster::operation::OperationKind;
 use cluster::report::Examination;
 use doctor::unattended::{self, Confirmation};
 use doctor::{ClusterFacts, HostFacts};
@@ -56,7 +57,9 @@ pub(crate) async fn run(dispatcher: Dispatcher) {
 
 /// The member that runs the checks. None does while an operation or an outage would distort the result.
 fn examiner(status: &Status) -> Option<&str> {
-    if status.rds.is_some() || !status.restarts.is_empty() || !status.operations.is_empty() {
+    let harmless = [OperationKind::Backup, OperationKind::RestoreTest].map(|kind| kind.to_string());
+    let is_changing = status.operations.iter().any(|operation| !harmless.contains(&operation.kind));
+    if status.rds.is_some() || !status.restarts.is_empty() || is_changing {
         return None;
     }
     if status.source.is_none() {
@@ -93,7 +96,8 @@ async fn gather(dispatcher: &Dispatcher, before: Status) -> Option<ClusterFacts>
 
 /// A standby's catalogs list the same unlogged tables.
 fn copy_databases_to_primary(facts: &mut ClusterFacts) -> Option<()> {
-    let servers = facts.hosts.values().filter_map(|host| host.checkup.server.as_ref());
+    let current = facts.status.members.iter().filter(|member| !member.is_delayed());
+    let servers = current.filter_map(|member| facts.hosts.get(&member.name)?.checkup.server.as_ref());
     let databases = servers.map(|server| &server.databases).max_by_key(|databases| databases.len())?;
     let tables = |database: &DatabaseDiagnostics| DatabaseDiagnostics {
         name: database.name.clone(),

@@ -75,6 +75,9 @@ pub async fn run(
         checkup.problems.extend(initial_keys.check(&config, &shared.state()).await);
         checkup.problems.extend(block_in_place(|| unusable_environment(&config)));
         checkup.problems.extend(block_in_place(|| unusable_file(&config, &shared)));
+        if is_copying(&config, &shared.snapshot()) {
+            growth = VolumeGrowth::default();
+        }
         checkup.problems.extend(growth.observe(config.name.as_str(), disk.free_bytes(), clock::now()));
         checkup.problems.extend_from_slice(&shared.delivery_problems.lock());
         checkup.examination = newest_examination(&shared);
@@ -111,6 +114,13 @@ fn unusable_file(config: &HostConfig, shared: &SharedSnapshot) -> Option<Problem
         Problem::new("TAN0679", what, "correct the file; the agent reloads it within seconds")
             .on(&config.name),
     )
+}
+
+/// Whether Tanist itself is filling the volumes, with a copy whose size it has checked.
+fn is_copying(config: &HostConfig, snapshot: &Snapshot) -> bool {
+    let own = snapshot.reports.get(&config.name);
+    snapshot.state.cutover_operation().is_some()
+        || own.is_some_and(|(report, _)| report.progress.is_some() || !report.jobs.is_empty())
 }
 
 /// Adopts another member's examination if it is newer.

@@ -44,7 +44,7 @@ pub(crate) async fn run(config: Arc<HostConfig>, shared: Arc<SharedSnapshot>) {
         if sender.shared.delivery_tested.swap(false, Ordering::Relaxed) {
             sender.failures = Failures::default();
         }
-        *sender.shared.delivery_problems.lock() = sender.failures.problems(&sender.config.name, clock::now());
+        *sender.shared.delivery_problems.lock() = sender.failures.problems(&sender.config.name);
         // A member that only pings must not keep the others from sending.
         if sender.section.has_receiver() {
             *sender.shared.notified.lock() = sender.notifier.record(clock::now()).map(Box::new);

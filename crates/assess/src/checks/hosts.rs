@@ -36,7 +36,9 @@ pub(super) fn examined(observed: &Observed<'_>, status: &Status) -> Vec<Problem>
     let all = observed.all_fresh().filter_map(|report| report.checkup.as_ref()?.examination.as_ref());
     let Some(newest) = all.max_by_key(|examination| examination.sequence) else { return Vec::new() };
     let is_new = |found: &&Problem| status.problems.iter().all(|listed| listed.key() != found.key());
-    newest.problems.iter().filter(is_new).cloned().collect()
+    let has_subject =
+        |found: &&Problem| found.subject.is_empty() || status.members.iter().any(|m| m.name == found.subject);
+    newest.problems.iter().filter(is_new).filter(has_subject).cloned().collect()
 }
 
 /// A server's warnings, which released agents send as text.

@@ -127,18 +127,23 @@ fn lockout(proxy: &ProxyStatus) -> Option<Problem> {
 fn loss(observed: &Observed<'_>, proxy: &ProxyStatus) -> Option<Problem> {
     let ProxyStatus { name, listens, .. } = proxy;
     let is_connected = observed.proxies.iter().any(|other| other.name == *name && other.listens == *listens);
-    let (fault, advice) = match proxy.loss? {
-        // Only the link to the agent that reports it is broken.
-        ProxyLoss::Vanished if is_connected => return None,
-        ProxyLoss::Vanished => (
-            "has vanished without shutting down",
-            format!(
-                "check its host and its network; if it was retired, run 'tanist problem accept TAN0864 {name}'"
-            ),
-        ),
-        ProxyLoss::KeepsRestarting => {
-            ("keeps restarting", "read its log, and check whether it is killed for lack of memory".into())
-        }
+    let problem = |fault: &str, advice: &str| {
+        Problem::new("TAN0864", format!("proxy {name} ({listens}) {fault}"), advice).on(name)
     };
-    Some(Problem::new("TAN0864", format!("proxy {name} ({listens}) {fault}"), advice).on(name))
+    match proxy.loss? {
+        // Only the link to the agent that reports it is broken.
+        ProxyLoss::Vanished if is_connected => None,
+        ProxyLoss::Vanished => {
+            // Accepting the loss of one process must not hide that of the next.
+            let started_ms = proxy.started_ms.unwrap_or_default();
+            let advice = format!(
+                "check its host and its network; if it was retired, run 'tanist problem accept TAN0864 {name}/start:{started_ms}'"
+            );
+            Some(problem("has vanished without shutting down", &advice).about("start", started_ms))
+        }
+        ProxyLoss::KeepsRestarting => Some(problem(
+            "keeps restarting",
+            "read its log, and check whether it is killed for lack of memory",
+        )),
+    }
 }

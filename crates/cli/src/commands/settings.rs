@@ -166,11 +166,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             text.remove_temporary_file();
         }
         Args::Undo { revision, change } => {
-            let none = "TAN0032: the settings have no earlier revision. Nothing was changed";
-            let wanted = match revision {
-                Some(revision) => of_revision(&now, *revision)?.clone(),
-                None => now.old.last().context(none)?.settings.clone(),
-            };
+            let wanted = undone(&now, *revision)?;
             print_result(&put(client, wanted, &now, *change).await?, globals.json)?;
         }
         Args::Apply(args) => apply::run(client, &now, args, globals).await?,
@@ -334,6 +330,19 @@ async fn lines(
     let mut outcome = put(client, wanted, now, change).await?;
     outcome.remarks.extend(warning);
     print_result(&outcome, json)
+}
+
+/// The settings of `revision`, or before the last change. Accepting a problem is not such a change.
+fn undone(now: &SettingsDocument, revision: Option<u64>) -> Result<Settings> {
+    let restored = |old: &Settings| Settings {
+        accepted_problems: now.settings.accepted_problems.clone(),
+        ..old.clone()
+    };
+    if let Some(revision) = revision {
+        return of_revision(now, revision).map(restored);
+    }
+    let earlier = now.old.iter().rev().map(|old| restored(&old.settings)).find(|old| *old != now.settings);
+    earlier.context("TAN0032: the settings have no earlier revision. Nothing was changed")
 }
 
 fn of_revision(now: &SettingsDocument, revision: u64) -> Result<&Settings> {

@@ -82,7 +82,7 @@ pub fn open(facts: &ClusterFacts) -> Vec<Problem> {
                 "let the transaction finish before a switchover, or terminate the session if it is \
                  abandoned",
             )
-            .about("pid", pid);
+            .about("role", role);
             let end = leader.sql("postgres", &[format!("SELECT pg_terminate_backend({pid})")]);
             if t.idle { found.run(leader.name, end) } else { found }
         })

@@ -166,10 +166,11 @@ impl Login<'_> {
         let dbname = self.ctx.config.database(database).dbname(database);
         let verdict = auth::check_cluster_hba(auth, request.origin, dbname, &user).await;
         let failures = &self.ctx.pooler.global.failures;
+        let client = (&user, dbname, request.origin.host(), &request.origin.certificate);
         match &verdict {
-            Ok(_) => failures.lock().admitted(),
+            Ok(_) => failures.lock().admitted(client),
             Err(LoginError::Rejected("28000", why)) => {
-                failures.lock().refused(why, std::time::Instant::now())
+                failures.lock().refused(client, why, std::time::Instant::now())
             }
             Err(_) => {}
         }

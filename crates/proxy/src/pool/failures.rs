@@ -1,6 +1,7 @@
 //! Detects errors that clients keep getting through no fault of their own, for `tanist status`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::time::{Duration, Instant};
 
 use api::proxies::PoolFailure;
@@ -12,6 +13,7 @@ const SPAN_MIN: Duration = Duration::from_secs(5);
 const QUIET: Duration = Duration::from_secs(60);
 /// While clients are connected, a few refusals are more likely a stray client than a wrong rule.
 const REFUSALS_BESIDE_CLIENTS_MIN: u32 = 20;
+const CLIENTS_MAX: usize = 1024;
 const RUNS_MAX: usize = 64;
 const REPORTED_MAX: usize = 3;
 const MESSAGE_CHARS_MAX: usize = 160;
@@ -37,6 +39,9 @@ pub struct Failures {
     of_servers: BTreeMap<Place, Run>,
     /// The logins that the cluster's rules have refused since they last admitted one.
     refusals: Option<Run>,
+    /// The hashes of the clients that the rules have admitted. Refusing any other may well be intended.
+    admitted: BTreeSet<u64>,
+    hasher: RandomState,
 }
 
 #[derive(Debug)]
@@ -73,25 +78,31 @@ impl Failures {
         self.of_servers.remove(place);
     }
 
-    pub fn refused(&mut self, why: &str, now: Instant) {
-        self.refusals = Some(Run::after(self.refusals.take(), why, now));
+    pub fn refused(&mut self, client: impl Hash, why: &str, now: Instant) {
+        if self.admitted.contains(&self.hasher.hash_one(client)) {
+            self.refusals = Some(Run::after(self.refusals.take(), why, now));
+        }
     }
 
-    pub fn admitted(&mut self) {
+    pub fn admitted(&mut self, client: impl Hash) {
         self.refusals = None;
+        if self.admitted.len() >= CLIENTS_MAX {
+            self.admitted.pop_first();
+        }
+        self.admitted.insert(self.hasher.hash_one(client));
     }
 
+    /// One run for each database.
     pub fn lasting(&self, now: Instant) -> Vec<PoolFailure> {
         let describe = |(place, run): (&Place, &Run)| {
             let Place { database, user, server, stage } = place.clone();
             PoolFailure { user, database, server, at_login: stage == Stage::Login, error: run.error.clone() }
         };
-        self.of_servers
-            .iter()
-            .filter(|(_, run)| run.is_lasting(now))
-            .take(REPORTED_MAX)
-            .map(describe)
-            .collect()
+        let mut all: Vec<PoolFailure> =
+            self.of_servers.iter().filter(|(_, run)| run.is_lasting(now)).map(describe).collect();
+        all.dedup_by(|next, first| next.database == first.database);
+        all.truncate(REPORTED_MAX);
+        all
     }
 
     pub fn lockout(&self, clients: u64, now: Instant) -> Option<String> {
@@ -110,25 +121,36 @@ mod tests {
     use super::*;
 
     #[test]
+    fn refusal_of_a_client_that_was_never_admitted_is_no_lockout() {
+        let (mut failures, start) = (Failures::default(), Instant::now());
+        failures.admitted("app");
+        for now in (0..30).map(|seconds| start + Duration::from_secs(seconds)) {
+            failures.refused("stranger", "no entry", now);
+            assert_eq!(failures.lockout(0, now), None);
+        }
+    }
+
+    #[test]
     fn only_errors_that_continue_are_reported() {
         let (mut failures, start) = (Failures::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
         let place =
             Place { database: "shop".into(), user: "app".into(), server: "db1".into(), stage: Stage::Login };
+        failures.admitted("app");
         for (second, is_reported) in [(0, false), (0, false), (1, false), (6, true), (70, false)] {
             failures.failed(place.clone(), "58P01", at(second));
-            failures.refused("no entry", at(second));
+            failures.refused("app", "no entry", at(second));
             assert_eq!(failures.lasting(at(second)).len(), usize::from(is_reported), "{second}");
             assert_eq!(failures.lockout(0, at(second)).is_some(), is_reported, "{second}");
             assert_eq!(failures.lockout(1, at(second)), None);
         }
         for second in [73, 76] {
             failures.failed(place.clone(), "58P01", at(second));
-            failures.refused("no entry", at(second));
+            failures.refused("app", "no entry", at(second));
         }
         assert_eq!((failures.lasting(at(76)).len(), failures.lasting(at(140)).len()), (1, 0));
         failures.succeeded(&place);
-        failures.admitted();
+        failures.admitted("app");
         assert_eq!((failures.lasting(at(76)), failures.lockout(0, at(76))), (vec![], None));
     }
 }

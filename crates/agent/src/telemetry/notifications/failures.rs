@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cluster::{NodeId, Problem, Time};
 
-/// A failure is a problem if no attempt has succeeded for this long.
+/// Failures are a problem once they span this long. A single one is not.
 const ONSET: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_secs(120);
 
@@ -41,9 +41,9 @@ impl Failures {
         self.0.get(&Channel::Receiver).is_some_and(|failure| now.since(failure.last) >= RETRY_INTERVAL)
     }
 
-    pub fn problems(&self, me: &NodeId, now: Time) -> Vec<Problem> {
+    pub fn problems(&self, me: &NodeId) -> Vec<Problem> {
         let mut all = Vec::new();
-        for (channel, Failure { why, .. }) in self.0.iter().filter(|(_, f)| now.since(f.first) >= ONSET) {
+        for (channel, Failure { why, .. }) in self.0.iter().filter(|(_, f)| f.last.since(f.first) >= ONSET) {
             let what = format!("{me} cannot send notifications ({why})");
             let advice =
                 "check the receiver and the section [notifications] on that host, then run 'tanist notify'";
