@@ -28,6 +28,7 @@ fn harm_is_reported_unasked_and_can_be_accepted_for_one_subject() {
         local_sql(&cluster, &primary, "CREATE UNLOGGED TABLE cache ()");
         accepted_role_hides_no_other(&cluster).await;
         failing_statements_are_reported(&cluster).await;
+        lockout_is_reported_and_undone(&cluster).await;
 
         local_sql(&cluster, &standby, "SELECT pg_wal_replay_pause()");
         cluster.stage.stop_proxy();
@@ -68,14 +69,31 @@ async fn accepted_role_hides_no_other(cluster: &TestCluster) {
     local_sql(cluster, &primary, "DROP ROLE metrics, billing");
 }
 
+/// Returns nothing if the login or the statement fails.
+fn through_proxy(cluster: &TestCluster, sql: &str) -> String {
+    let mut psql = Command::new(cluster.stage.plan.pg_bin.join("psql"));
+    let output = psql.args(["-XqAt", &cluster.stage.document().write_url, "-c", sql]).output().unwrap();
+    String::from_utf8(output.stdout).unwrap().trim().to_string()
+}
+
+/// The advice is to undo the last change, which an acceptance in between is not.
+async fn lockout_is_reported_and_undone(cluster: &TestCluster) {
+    tanist(cluster, &["settings", "hba", "add", "--first", "host all all all reject"]);
+    let is_reported = || tanist(cluster, &["problem", "list"]).contains("TAN0863");
+    wait_until(|| through_proxy(cluster, "SELECT 1").is_empty() && is_reported(), "the lockout").await;
+    let status =
+        cluster.wait_until("the earlier problem", |s| s.problems.iter().any(|p| p.code == "TAN0862")).await;
+    let earlier = status.problems.iter().find(|problem| problem.code == "TAN0862").unwrap();
+    tanist(cluster, &["problem", "accept", "TAN0862", &earlier.key().path()]);
+    tanist(cluster, &["settings", "undo"]);
+    wait_until(|| through_proxy(cluster, "SELECT 1") == "1" && !is_reported(), "its end").await;
+    assert!(tanist(cluster, &["problem", "list"]).contains("accepted"));
+}
+
 /// The primary loses the file of a table. A client that raises the same SQLSTATE itself is not reported.
 async fn failing_statements_are_reported(cluster: &TestCluster) {
-    let (primary, url) = (cluster.leader().await, cluster.stage.document().write_url);
-    let psql = |sql: &str| {
-        let output =
-            Command::new(cluster.stage.plan.pg_bin.join("psql")).args(["-XqAt", &url, "-c", sql]).output();
-        String::from_utf8(output.unwrap().stdout).unwrap().trim().to_string()
-    };
+    let primary = cluster.leader().await;
+    let psql = |sql: &str| through_proxy(cluster, sql);
     let file = psql("CREATE TABLE lost (); SELECT pg_relation_filepath('lost')");
     fs::remove_file(cluster.stage.plan.node_dir(&primary).join("pgdata").join(file)).unwrap();
     let reported = || {
