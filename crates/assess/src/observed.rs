@@ -111,6 +111,23 @@ impl<'a> Observed<'a> {
         broken
     }
 
+    /// The standbys that cannot hear a voter which others hear. It may be the agent that computes this status.
+    fn standbys_cut_from_a_running_member(&self) -> Vec<&'a NodeId> {
+        let is_heard = |node: &NodeId| {
+            self.all_fresh().any(|report| report.hears.get(node).is_some_and(|ms| *ms < REPORT_AGE_MS_MAX))
+        };
+        let is_cut_off = |report: &&Report| {
+            let is_silent =
+                |node: &NodeId| *report.hears.get(node).unwrap_or(&report.up_ms) >= LINK_SILENCE_MS;
+            let mut voters = self.state.members.iter().filter(|(_, member)| member.votes());
+            voters.any(|(node, _)| self.fresh(node).is_none() && is_silent(node) && is_heard(node))
+        };
+        let standbys = self.all_fresh().filter(|report| report.server.is_some() && report.leading.is_none());
+        let keeps_wal =
+            |report: &&Report| self.state.member(&report.member).is_some_and(|m| m.kind.keeps_wal());
+        standbys.filter(keeps_wal).filter(is_cut_off).map(|report| &report.member.node).collect()
+    }
+
     /// The members that an election could not count on: those that are unreachable or cannot write to the state store
     /// or their own volume, and one end of each broken link.
     pub(crate) fn unavailable(&self) -> BTreeSet<&'a NodeId> {
@@ -122,6 +139,7 @@ impl<'a> Observed<'a> {
             |report: &Report| report.store_error.is_some() || report.volumes.iter().any(stops_votes);
         let is_lost = |node: &&NodeId| self.fresh(node).is_none_or(is_unable);
         let mut unavailable: BTreeSet<&NodeId> = self.state.members.keys().filter(is_lost).collect();
+        unavailable.extend(self.standbys_cut_from_a_running_member());
         let mut links = self.broken_links();
         loop {
             links.retain(|(a, b)| !unavailable.contains(a) && !unavailable.contains(b));
@@ -129,7 +147,9 @@ impl<'a> Observed<'a> {
             let votes = |node: &NodeId| self.state.members.get(node).is_some_and(|member| member.votes());
             let rank = |node: &&NodeId| {
                 let count = links.iter().filter(|(a, b)| a == node || b == node).count();
-                (!self.state.is_led_by(node), !votes(node), count)
+                // The other end may come to lead the store, so assume the loss of the member with WAL.
+                let keeps_wal = self.state.members.get(*node).is_some_and(|member| member.kind.keeps_wal());
+                (!self.state.is_led_by(node), !votes(node), count, keeps_wal)
             };
             let Some(worst) = ends.max_by_key(rank) else { return unavailable };
             unavailable.insert(worst);

@@ -75,7 +75,10 @@ impl Observer {
         self.stalls.observe(&state, &reports, world.hosts[at].clock.local(world.now));
         let status = assess::status(&Observed::of(&state, &reports, &self.stalls));
         self.promises += u32::from(status.outlook.may_fail > 0);
-        self.denials = if status.writable || status.problems.is_empty() { self.denials + 1 } else { 0 };
+        // An agent with a hung disk has an outdated cluster state, and can only report that disk.
+        let is_current = world.hosts[at].disk.stalled_until <= world.now;
+        self.denials =
+            if (status.writable && is_current) || status.problems.is_empty() { self.denials + 1 } else { 0 };
     }
 }
 
