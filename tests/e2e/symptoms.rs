@@ -138,14 +138,14 @@ fn lost_proxy_start_error_and_outage_without_a_majority_are_reported() {
         assert!((without_majority..limit).contains(&recorded().unwrap()), "{:?}", recorded());
 
         let standby = cluster.standby().await;
-        let vows = cluster.stage.plan.node_dir(&standby).join("store/vows");
+        let election_state = cluster.stage.plan.node_dir(&standby).join("store/vows");
         fault::kill_node(&cluster.stage, &standby);
-        let contents = fs::read(&vows).unwrap();
-        fs::write(&vows, "damaged").unwrap();
+        let contents = fs::read(&election_state).unwrap();
+        fs::write(&election_state, "damaged").unwrap();
         cluster.stage.start(&standby).unwrap();
         cluster.wait_until("the cause", |s| s.problems.iter().any(|p| p.what.contains("cannot start"))).await;
         fault::kill_node(&cluster.stage, &standby);
-        fs::write(&vows, contents).unwrap();
+        fs::write(&election_state, contents).unwrap();
         cluster.stage.start(&standby).unwrap();
         cluster.whole().await;
         cluster.end().await;

@@ -102,8 +102,7 @@ impl<'a> Observed<'a> {
         let mut broken = Vec::new();
         for receiver in running() {
             for sender in running().filter(|sender| sender.member != receiver.member) {
-                let silent_ms = receiver.hears.get(&sender.member.node).unwrap_or(&receiver.up_ms);
-                if *silent_ms >= LINK_SILENCE_MS && !on(Mutant::LinksAssumed) {
+                if misses_heartbeats(receiver, &sender.member.node) && !on(Mutant::LinksAssumed) {
                     broken.push((&receiver.member.node, &sender.member.node));
                 }
             }
@@ -117,10 +116,10 @@ impl<'a> Observed<'a> {
             self.all_fresh().any(|report| report.hears.get(node).is_some_and(|ms| *ms < REPORT_AGE_MS_MAX))
         };
         let is_cut_off = |report: &&Report| {
-            let is_silent =
-                |node: &NodeId| *report.hears.get(node).unwrap_or(&report.up_ms) >= LINK_SILENCE_MS;
             let mut voters = self.state.members.iter().filter(|(_, member)| member.votes());
-            voters.any(|(node, _)| self.fresh(node).is_none() && is_silent(node) && is_heard(node))
+            voters.any(|(node, _)| {
+                self.fresh(node).is_none() && misses_heartbeats(report, node) && is_heard(node)
+            })
         };
         let standbys = self.all_fresh().filter(|report| report.server.is_some() && report.leading.is_none());
         let keeps_wal =
@@ -155,4 +154,8 @@ impl<'a> Observed<'a> {
             unavailable.insert(worst);
         }
     }
+}
+
+fn misses_heartbeats(receiver: &Report, sender: &NodeId) -> bool {
+    *receiver.hears.get(sender).unwrap_or(&receiver.up_ms) >= LINK_SILENCE_MS
 }
