@@ -19,8 +19,10 @@ use crate::harness::{
 };
 
 /// The files that declare the routes outside `/v1`.
-const ROUTERS: [&str; 2] =
-    [include_str!("../../crates/agent/src/http.rs"), include_str!("../../crates/agent/src/http/patroni.rs")];
+const ROUTERS: [&str; 2] = [
+    include_str!("../../crates/api-server/src/lib.rs"),
+    include_str!("../../crates/api-server/src/patroni.rs"),
+];
 const READ_TOKEN: &str = "only-for-reading-0123456789";
 const SECRET: &str = "hunter2-5d1c";
 

@@ -2,23 +2,21 @@
 //!
 //! All work runs on a thread of its own, and no failover waits for it. `server` derives what PostgreSQL and the
 //! actions need. `periodic`, `backlog` and `jobs` are the tasks, and `calls` answers other agents. They use
-//! `restore_test`, `retention` and `proposal`, and share `service`. `epoch`, `restore_plan` and `restore_stage` serve
-//! major upgrades and restores in place.
+//! `restore_test`, `retention` and `proposal`, and share `service`. `epoch`, `restore_plan` and `way_back` answer
+//! what major upgrades and restores in place ask of the repository.
 
-pub(crate) mod backlog;
-pub(crate) mod calls;
+pub mod backlog;
+pub mod calls;
 pub(crate) mod epoch;
 mod jobs;
 mod long_listing;
 mod periodic;
 mod proposal;
-pub(crate) mod restore_plan;
-pub(crate) mod restore_stage;
+pub mod restore_plan;
 mod restore_test;
 mod retention;
-pub(crate) mod server;
+pub mod server;
 pub(crate) mod service;
-pub(crate) mod undo;
 pub(crate) mod way_back;
 
 use std::sync::Arc;

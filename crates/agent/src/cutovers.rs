@@ -4,12 +4,14 @@
 //! connects the members. `leftovers` and `lost_slots` report what an operation has left behind.
 //! All share a [`service::CutoverService`].
 
-pub(crate) mod calls;
+pub mod calls;
 pub(crate) mod jobs;
 pub(crate) mod leftovers;
 pub(crate) mod lost_slots;
 mod names;
-pub(crate) mod plan;
+pub mod plan;
 mod restore;
+mod restore_stage;
 pub(crate) mod service;
+mod undo;
 mod upgrade;

@@ -1,10 +1,10 @@
 //! The serving side of the peer protocol: routes each incoming message to its handler.
 
-pub(crate) mod calls;
-pub(crate) mod clients;
-pub(crate) mod diagnostics;
+pub mod calls;
+pub mod clients;
+pub mod diagnostics;
 pub(crate) mod examination;
-pub(crate) mod fan_out;
+pub mod fan_out;
 mod hba;
 pub(crate) mod listener;
 pub(crate) mod relay;

@@ -1,15 +1,15 @@
 //! How this node creates, joins and leaves a cluster, and how it admits others.
 
-pub(crate) mod admit;
-pub(crate) mod bootstrap;
-pub(crate) mod etcd_access;
-pub(crate) mod first_commit;
+pub mod admit;
+pub mod bootstrap;
+pub mod etcd_access;
+pub mod first_commit;
 pub(crate) mod follow;
-pub(crate) mod force_new_store;
-pub(crate) mod join;
-pub(crate) mod open_store;
+pub mod force_new_store;
+pub mod join;
+pub mod open_store;
 pub(crate) mod other_store;
 pub(crate) mod removal;
-pub(crate) mod retired_store;
-pub(crate) mod start_error;
+pub mod retired_store;
+pub mod start_error;
 pub(crate) mod startup;

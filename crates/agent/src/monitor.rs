@@ -5,7 +5,6 @@ pub(crate) mod disk_watch;
 mod initial_keys;
 pub(crate) mod overrides;
 pub(crate) mod primary_probe;
-pub(crate) mod probes;
-pub(crate) mod rds_observer;
+pub mod probes;
 pub(crate) mod stamp;
 pub(crate) mod store_watch;

@@ -1,6 +1,6 @@
 //! Runs certificate and password rotations, whose steps `failover::operation` decides.
 
-pub(crate) mod certificates;
-pub(crate) mod coordinator;
-pub(crate) mod members;
-pub(crate) mod passwords;
+pub mod certificates;
+pub mod coordinator;
+pub mod members;
+pub mod passwords;

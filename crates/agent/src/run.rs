@@ -198,7 +198,7 @@ impl Agent {
             }
         }
         if let ControllerEvent::Probed(server, _) = &mut event {
-            let fitness = self.context.shared.fitness.lock();
+            let fitness = self.context.shared.inbox.fitness.lock();
             server.cannot_serve.clone_from(&fitness.cannot_serve);
             server.sorts_differently = fitness.sorts_differently;
         }
@@ -334,13 +334,13 @@ impl Agent {
         self.reported_at = now;
         self.context.shared.periodic.on_heartbeat(now, self.heartbeat_interval());
         if let Some(mut report) = self.controller.next_report(now) {
-            report.rds = self.context.shared.observed().map(|(observation, _)| Box::new(observation));
-            report.checkup.clone_from(&self.context.shared.checkup.lock());
-            report.notified.clone_from(&self.context.shared.notified.lock());
-            report.outage.clone_from(&self.context.shared.outage.lock());
+            report.rds = self.context.shared.inbox.observed().map(|(observation, _)| Box::new(observation));
+            report.checkup.clone_from(&self.context.shared.inbox.checkup.lock());
+            report.notified.clone_from(&self.context.shared.inbox.notified.lock());
+            report.outage.clone_from(&self.context.shared.inbox.outage.lock());
             report.store_error.clone_from(&self.store_watch.error);
-            report.jobs = self.context.shared.jobs.report(&self.context.shared.state());
-            report.cpu_limited = self.context.shared.cpu_limited.load(Ordering::Relaxed);
+            report.jobs = self.context.shared.inbox.jobs.report(&self.context.shared.state());
+            report.cpu_limited = self.context.shared.inbox.cpu_limited.load(Ordering::Relaxed);
             heartbeat::send(&self.context.peers, &mut report, &self.context.shared.snapshot());
             self.last_report = Some(report);
         } else if let Some(report) = self.controller.withheld_report(now) {

@@ -1,4 +1,4 @@
 //! The rotation of the cluster's passwords and API token, as pure state and steps.
 
-pub(crate) mod state;
-pub(crate) mod steps;
+pub mod state;
+pub mod steps;

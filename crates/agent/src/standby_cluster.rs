@@ -59,7 +59,7 @@ pub(crate) fn keep_password(dir: &NodeDir, password: &str) -> postgres::Result<(
     Ok(durable::replace_if_changed(&path, password.as_bytes(), RunAs::current()).map(drop)?)
 }
 
-pub(crate) fn password(local: &LocalServer, source: &Source) -> Result<Password, String> {
+pub fn password(local: &LocalServer, source: &Source) -> Result<Password, String> {
     let text = std::fs::read_to_string(file(&local.site().dir, &source.password_sha256)).ok();
     let right = text.filter(|text| sha256(text.as_bytes()) == source.password_sha256);
     right
@@ -79,7 +79,7 @@ pub(crate) fn notice(state: &ClusterState) -> Option<String> {
 
 /// This member's side of the link to the source cluster.
 #[derive(Clone)]
-pub(crate) struct StandbyCluster {
+pub struct StandbyCluster {
     pub me: NodeId,
     pub kind: Kind,
     pub local: Arc<LocalServer>,

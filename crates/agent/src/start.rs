@@ -1,4 +1,4 @@
-//! Puts an agent together from its configuration, and runs it.
+//! Puts an agent together from its configuration.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use cluster::command::Kind;
 use failover::{Controller, ControllerEvent, LocalState};
 use guard::agent_deadline;
 use guard::client::Client as Guard;
+use guard::protocol::GuardEvent;
 use host_config::HostConfig;
 use peers::{Identity, Peers, Subscribers};
 use postgres::config::{ServerConfig, Transport};
@@ -28,7 +29,7 @@ use crate::base::context::AgentContext;
 use crate::base::durable_state::DurableState;
 use crate::base::error::StartError;
 use crate::base::member_lock::MemberLock;
-use crate::base::paths::{guard_socket, owner, server_dir, wal_dir};
+use crate::base::paths::{owner, server_dir, wal_dir};
 use crate::base::random::random_number;
 use crate::base::snapshot::SharedSnapshot;
 use crate::cutovers::{self, service::CutoverService};
@@ -36,9 +37,9 @@ use crate::dispatch::calls::Dispatcher;
 use crate::dispatch::{examination, listener, relay};
 use crate::membership::follow::follow_members;
 use crate::membership::startup::{leave_cluster, open_or_join};
-use crate::membership::{admit, bootstrap, first_commit, removal, start_error};
+use crate::membership::{admit, bootstrap, first_commit, removal};
 use crate::monitor::disk_watch::DiskWatch;
-use crate::monitor::{checkup, overrides, primary_probe, probes, rds_observer, stamp};
+use crate::monitor::{checkup, overrides, primary_probe, probes, stamp};
 use crate::rotations::coordinator;
 use crate::run::{Agent, Channels};
 use crate::security::certificates::{CertificateManager, ROTATION_LIMIT};
@@ -46,12 +47,11 @@ use crate::security::secrets::{SecretManager, SecretStore};
 use crate::security::server_tls::{self, own_identity};
 use crate::settings;
 use crate::settings::proxy::{self, ProxySettingsCheck};
-use crate::setup::host::declared;
 use crate::standby_cluster::StandbyCluster;
-use crate::telemetry::{history_log, incidents, notifications, proxy_errors, traces};
+use crate::telemetry::{history_log, incidents, proxy_errors, traces};
 use crate::wal_witness::receiver::WalWitness;
 use crate::wal_witness::retention;
-use crate::{backups, http};
+use crate::{backups, notifications};
 
 /// Forwards deadlines to the guard, and also enforces them on a separate thread, which a stalled runtime
 /// cannot block.
@@ -67,28 +67,32 @@ fn keep_deadline(local: Arc<LocalServer>) -> Result<watch::Sender<Option<Time>>,
     thread.map(|_| sender).map_err(|e| failed(e).into())
 }
 
-/// Runs this host's agent until it is killed. Work that may block on a disk or a server runs on `runtime`, so
-/// that it delays no heartbeat.
-pub async fn run(
-    config: HostConfig,
-    runtime: Handle,
-    check_proxy: ProxySettingsCheck,
-) -> Result<(), StartError> {
-    let ended = serve(config.clone(), runtime, check_proxy).await;
-    if let Err(why) = &ended {
-        start_error::announce(&config, why).await;
-    }
-    ended
+/// An agent whose background tasks run, and whose main loop has not begun.
+pub struct AssembledAgent {
+    pub dispatcher: Dispatcher,
+    agent: Agent,
+    channels: Channels,
 }
 
-async fn serve(
+impl AssembledAgent {
+    /// Runs the main loop until the process is killed or the member has to leave the cluster.
+    pub async fn run(self) -> Result<(), StartError> {
+        let AgentContext { config, store, local, .. } = &*self.dispatcher.context;
+        self.agent.run(self.channels).await;
+        let Some(why) = store.health().unfit else { return Ok(()) };
+        Err(leave_cluster(config, &local.site().guard, store, why).await)
+    }
+}
+
+/// Opens the store and starts the background tasks. Work that may block on a disk or a server runs on `runtime`, so
+/// that it delays no heartbeat.
+pub async fn assemble(
     config: HostConfig,
+    guard: Guard,
+    news: mpsc::UnboundedReceiver<GuardEvent>,
     runtime: Handle,
     check_proxy: ProxySettingsCheck,
-) -> Result<(), StartError> {
-    let (guard, mut news) = Guard::connect(&guard_socket(&config)).await?;
-    let mut liveness = declared::liveness::serve(&config).await?;
-    declared::enroll(&config, &guard, &mut news, &runtime).await?;
+) -> Result<AssembledAgent, StartError> {
     let identity = own_identity(&config)?;
     let secret_store = Arc::new(SecretStore::open(&config)?);
     let local = Arc::new(local_server(&config, guard, &secret_store.keyring)?);
@@ -122,8 +126,6 @@ async fn serve(
         let (wal, view, shared) = (wal.clone(), view.clone(), shared.clone());
         runtime.spawn(retention::probe(wal, view, shared, events_tx.clone(), probe_local.clone()));
     }
-    liveness.shutdown().await;
-    http::serve(config, shared.clone(), store.clone(), dispatcher, peers.clone()).await?;
     let actions = ActionContext {
         local: local.clone(),
         wal,
@@ -147,9 +149,8 @@ async fn serve(
     let mut state = store.watch();
     // Make the main loop process the initial state: a new or compacted store might publish no other.
     state.mark_changed();
-    agent.run(Channels { events, state, probe_primary, probe_local, read, lease_rx, guard: guard_tx }).await;
-    let Some(why) = store.health().unfit else { return Ok(()) };
-    Err(leave_cluster(config, &guard, store, why).await)
+    let channels = Channels { events, state, probe_primary, probe_local, read, lease_rx, guard: guard_tx };
+    Ok(AssembledAgent { dispatcher, agent, channels })
 }
 
 fn facts(config: &HostConfig, durable_state: &DurableState) -> LocalState {
@@ -237,16 +238,13 @@ fn spawn_sync_tasks(dispatcher: &Dispatcher, events: &mpsc::UnboundedSender<Cont
     }
 }
 
-/// Starts the tasks that admit hosts, follow the membership, observe RDS and report events.
+/// Starts the tasks that admit hosts, follow the membership and report events.
 fn spawn_membership_tasks(context: &AgentContext) {
     let AgentContext { config, store, local, peers, shared, runtime } = context;
-    declared::forget_pledge(config, runtime);
-    runtime.spawn(declared::objection::run(config.clone(), shared.clone()));
     first_commit::hold(config, local.clone(), store, runtime);
     if let Some(guests) = peers.take_join_requests() {
         runtime.spawn(admit::serve(guests, config.clone(), store.clone(), shared.clone(), local.clone()));
     }
-    runtime.spawn(rds_observer::observe(config.name.clone(), store.clone(), shared.clone()));
     // This task reads the address book from a disk that may hang.
     runtime.spawn(removal::watch_membership(config.clone(), peers.clone(), store.clone(), shared.clone()));
     tokio::spawn(follow_members(store.clone(), peers.clone(), local.clone(), config.clone()));

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use agent::host::adopt::RunningServer;
-use agent::host::existing::{self, Origin};
-use agent::host::{HostLayout, Ports, unit};
 use anyhow::{Context, Result, anyhow};
 use cluster::NodeId;
 pub use host_config::cluster_name;
 use host_config::store::{StoreKind, StoreSection};
+use host_setup::host::adopt::RunningServer;
+use host_setup::host::existing::{self, Origin};
+use host_setup::host::{HostLayout, Ports, unit};
 use serde_json::{Value, json};
 
 use crate::client::CONFIG;
@@ -132,7 +132,7 @@ impl HostArgs {
     ) -> Result<Option<(Value, String)>> {
         let layout = HostLayout { store, ..self.requested()? };
         let Some(host) = existing::find(&layout, cluster, name, origin)? else { return Ok(None) };
-        let path = layout.dir.join(agent::host::CONFIG);
+        let path = layout.dir.join(host_setup::host::CONFIG);
         if let Some(unit) = host.postgres.and_then(|server| server.unit)
             && !guard::unit::drop_in(&unit).exists()
         {

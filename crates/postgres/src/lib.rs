@@ -10,7 +10,8 @@
 //! |---|---|
 //! | `server` | Builds the parts and connects them into a [`LocalServer`] |
 //! | `observe` | The probe with its write check, [`volumes`], [`stats`] and [`diagnostics`] |
-//! | `rebuild` | `initdb`, `pg_rewind`, re-cloning, catching up from the archive, [`cutover`] |
+//! | [`cutover`] | Checking, staging and installing a major upgrade or a restore in place |
+//! | `rebuild` | `initdb`, `pg_rewind`, re-cloning, catching up from the archive |
 //! | `lifecycle` | Start, stop, following a primary, promotion |
 //! | `replication` | Slots, synchronous standbys, connections to upstream servers, [`warming`] |
 //! | `settings`, `archive` | Reloads, validation and roles; WAL archiving across failovers |
@@ -24,6 +25,7 @@ mod archive;
 pub mod blocking;
 pub mod command;
 pub mod config;
+pub mod cutover;
 mod error;
 mod instance;
 pub mod layout;
@@ -43,6 +45,7 @@ pub mod witness;
 pub use archive::{ArchivePosition, Archiver, PausedArchiver};
 pub use config::host::HostCapabilities;
 pub use config::replica::{CloneMethod, ReplicaMethods};
+pub use cutover::upgrade_check;
 pub use error::{Error, Result};
 pub use instance::{FailureTracker, Instance, ServerEnvironment, WalScanner};
 pub use layout::NodeDir;
@@ -53,8 +56,7 @@ pub use os::RunAs;
 pub use programs::Programs;
 pub use programs::selected::SelectedPrograms;
 pub use rebuild::{
-    CloneParams, DivergedCommits, InitdbOptions, InitialSql, PrimaryDialer, Rebuilder, Volumes, cutover,
-    upgrade_check,
+    CloneParams, DivergedCommits, InitdbOptions, InitialSql, PrimaryDialer, Rebuilder, Volumes,
 };
 pub use replication::failover_slots::FailoverSlots;
 pub use replication::pacing::Pacer;

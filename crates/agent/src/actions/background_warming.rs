@@ -116,7 +116,7 @@ impl Warmer {
             && state.leadership.phase == Phase::Open
             && state.leadership.target.is_none()
             && state.cutover.is_none()
-            && !self.shared.stopping.load(Ordering::Relaxed);
+            && !self.shared.inbox.stopping.load(Ordering::Relaxed);
         let rate_mb = NonZeroU32::new(state.settings.background_warming_rate_mb)
             .filter(|_| is_steady && state.level >= WARMING_LEVEL)?;
         let reports = snapshot.forecast_input();

@@ -72,7 +72,7 @@ impl ShutdownHandler {
     }
 
     async fn run(self) {
-        self.shared.stopping.store(true, Ordering::Relaxed);
+        self.shared.inbox.stopping.store(true, Ordering::Relaxed);
         let (answer, mut current) = watch::channel(ShutdownWait::Switchover);
         // Keep answering the guard while the shutdown steps run, because a step may wait for the store longer
         // than the guard's timeout.

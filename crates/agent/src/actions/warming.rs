@@ -54,7 +54,7 @@ impl ActionContext {
         let target = self.view.state().leadership.target.as_ref()?.to.clone()?;
         let is_useful =
             target != self.view.me() && self.shared.aged().forecast_input().alive(&target).is_some();
-        (is_useful && !self.shared.stopping.load(Ordering::Relaxed)).then_some(target)
+        (is_useful && !self.shared.inbox.stopping.load(Ordering::Relaxed)).then_some(target)
     }
 
     async fn request_restartpoint(&self, address: &str) -> Result<(), String> {

@@ -17,12 +17,12 @@ use crate::base::clock::SUBMIT_LIMIT;
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Whether a member has unarchived WAL that no other member has.
-pub(crate) fn has_kept_wal(report: &Report) -> bool {
+pub fn has_kept_wal(report: &Report) -> bool {
     has_warning(report, KEPT_WAL)
 }
 
 /// Whether a primary lacks the disk space to keep its unarchived WAL after stepping down.
-pub(crate) fn lacks_room_for_backlog(report: &Report) -> bool {
+pub fn lacks_room_for_backlog(report: &Report) -> bool {
     has_warning(report, NO_ROOM_FOR_BACKLOG)
 }
 

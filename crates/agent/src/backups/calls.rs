@@ -83,11 +83,7 @@ async fn compare_keys(service: &Arc<BackupService>, nodes: &[NodeId], file: &str
 }
 
 /// Asks the primary to exempt a backup from expiry, or to end that exemption.
-pub(crate) async fn set_hold(
-    service: &Arc<BackupService>,
-    label: String,
-    is_held: bool,
-) -> Result<(), CodedError> {
+pub async fn set_hold(service: &Arc<BackupService>, label: String, is_held: bool) -> Result<(), CodedError> {
     let answer = match &service.store.state().leadership.leader {
         Some(primary) => ask(service, &primary.node, BackupCall::Hold { label, is_held }).await,
         None => Err("the cluster has no primary".to_string()),
@@ -96,7 +92,7 @@ pub(crate) async fn set_hold(
 }
 
 /// Has the source of `cutover` plan a restore in place, and every participant check its free space.
-pub(crate) async fn plan_restore(
+pub async fn plan_restore(
     service: &Arc<BackupService>,
     cutover: &CutoverPlan,
     body: RestoreBody,
@@ -119,7 +115,7 @@ pub(crate) async fn plan_restore(
 }
 
 /// Reads the repository. A witness asks a data member.
-pub(crate) async fn list(service: &Arc<BackupService>) -> Result<BackupList, CodedError> {
+pub async fn list(service: &Arc<BackupService>) -> Result<BackupList, CodedError> {
     let snapshot = service.shared.aged();
     let rank = |node: &NodeId| {
         (*node == service.me, snapshot.forecast_input().alive(node).is_some(), snapshot.state.is_led_by(node))
@@ -132,7 +128,7 @@ pub(crate) async fn list(service: &Arc<BackupService>) -> Result<BackupList, Cod
     answer.map_err(|why| BackupError::NoAnswer(why).to_string())?
 }
 
-pub(crate) async fn progress(service: &Arc<BackupService>, runner: &NodeId, job: Job) -> Option<Progress> {
+pub async fn progress(service: &Arc<BackupService>, runner: &NodeId, job: Job) -> Option<Progress> {
     let asking = ask::<Option<Progress>>(service, runner, BackupCall::Progress(job));
     timeout(PROGRESS_LIMIT, asking).await.ok()?.ok()?
 }

@@ -26,7 +26,7 @@ const SEARCH_DEFERRED: &str = "The restore first searches the archived WAL, and 
     finds the restore point exactly once. A later --backup shortens the search.";
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct RestoreProposal {
+pub struct RestoreProposal {
     pub plan: RestorePlan,
     /// The size of the restored backup.
     pub bytes: u64,
@@ -35,7 +35,7 @@ pub(crate) struct RestoreProposal {
 }
 
 /// Parses a restore target, in which a time zone may have a name such as `Europe/Berlin`.
-pub(crate) fn parse_target(target: &str) -> Result<Target, PlanError> {
+pub fn parse_target(target: &str) -> Result<Target, PlanError> {
     let zoned =
         target.trim().rsplit_once(' ').filter(|(_, zone)| zone.contains('/')).and_then(|(time, zone)| {
             Some(jiff::tz::TimeZone::get(zone).ok()?.to_ambiguous_timestamp(time.parse().ok()?))

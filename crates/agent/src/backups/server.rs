@@ -40,7 +40,7 @@ pub(crate) fn archiving(local: &LocalServer, state: &ClusterState, settings: &Ba
 }
 
 /// Whether Tanist generated this `archive_command`.
-pub(crate) fn is_managed_command(command: &str) -> bool {
+pub fn is_managed_command(command: &str) -> bool {
     command == Archiving::DISCARD || command.contains(&format!("/{DIRECTORY}/"))
 }
 

@@ -92,12 +92,12 @@ impl From<PlanError> for BackupError {
     }
 }
 
-pub(crate) struct BackupService {
-    pub(super) me: NodeId,
-    pub(super) local: Arc<LocalServer>,
+pub struct BackupService {
+    pub(crate) me: NodeId,
+    pub(crate) local: Arc<LocalServer>,
     pub(super) peers: Peers,
-    pub(super) shared: Arc<SharedSnapshot>,
-    pub(super) store: Store,
+    pub(crate) shared: Arc<SharedSnapshot>,
+    pub(crate) store: Store,
     /// Set when a listing disagrees with the cluster state about a gap in the archived WAL.
     pub(super) chain_in_doubt: AtomicBool,
     /// Lets only one repository listing run at a time, because some hosts accept listing requests without a
@@ -106,7 +106,7 @@ pub(crate) struct BackupService {
     /// What a listing had read when its request timed out, and when that was.
     pub(super) unfinished_listing: Mutex<Option<(ListedDirectories, Instant)>>,
     /// Rate limit state: the time at which clients without a token regain their full quota of listings.
-    pub(crate) listings_regained: Mutex<Instant>,
+    pub listings_regained: Mutex<Instant>,
     /// Held while the directory for a proposed repository is in use.
     pub(super) checking: tokio::sync::Mutex<()>,
     /// Held while `backup.info` is being changed: by a backup, an expiry or a hold.
@@ -120,7 +120,7 @@ pub(crate) struct BackupService {
 
 /// The runtime for backups, started at first use. It has its own thread, so that a hung file system cannot
 /// block the controller's actions.
-pub(super) fn runtime() -> &'static Runtime {
+pub(crate) fn runtime() -> &'static Runtime {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
     RUNTIME.get_or_init(|| {
         let built = Builder::new_multi_thread().thread_name("backup").worker_threads(1).enable_all().build();
@@ -129,7 +129,7 @@ pub(super) fn runtime() -> &'static Runtime {
 }
 
 /// The timeline history of the current primary, if it has reported one.
-pub(super) fn primary_lineage(snapshot: &Snapshot) -> Option<Lineage> {
+pub(crate) fn primary_lineage(snapshot: &Snapshot) -> Option<Lineage> {
     let (report, _) = snapshot.reports.get(&snapshot.state.leadership.leader.as_ref()?.node)?;
     let (server, timeline) = (report.server.as_ref()?, snapshot.state.election()?.tli);
     (server.state == ServerState::Primary && server.lineage.timeline == timeline)
@@ -165,8 +165,8 @@ impl BackupService {
 
     pub(super) fn progress(&self, job: Job) -> &Mutex<Option<Progress>> {
         match job {
-            Job::Backup => &self.shared.jobs.backup,
-            Job::Verify => &self.shared.jobs.restore_test,
+            Job::Backup => &self.shared.inbox.jobs.backup,
+            Job::Verify => &self.shared.inbox.jobs.restore_test,
         }
     }
 
@@ -189,7 +189,7 @@ impl BackupService {
     }
 
     /// Brings the configuration in line with the newest settings and credentials, or removes it if backups are off.
-    pub(super) async fn configured(&self) -> BackupResult<Pgbackrest> {
+    pub(crate) async fn configured(&self) -> BackupResult<Pgbackrest> {
         let turn = self.configuring.clone().lock_owned().await;
         let (local, state) = (self.local.clone(), self.store.state());
         off_loop(move || {
@@ -284,7 +284,7 @@ impl BackupService {
 
     /// Reads the repository's catalog, ignoring WAL that the primary of `lineage` has not yet reported as
     /// archived.
-    pub(super) async fn catalog(
+    pub(crate) async fn catalog(
         &self,
         pgbackrest: &Pgbackrest,
         lineage: &Lineage,

@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 
 use super::snapshot::SharedSnapshot;
 
-pub(crate) struct AgentContext {
+pub struct AgentContext {
     pub config: HostConfig,
     pub store: Store,
     pub local: Arc<LocalServer>,

@@ -2,7 +2,7 @@
 
 use host_config::{ConfigError, HostConfig};
 
-pub(crate) fn load(config: &HostConfig) -> Result<(), ConfigError> {
+pub fn load(config: &HostConfig) -> Result<(), ConfigError> {
     if let Some(path) = config.environment_file() {
         postgres::command::configure_environment(host_config::environment::read(path)?);
     }

@@ -17,7 +17,7 @@ fn file(config: &HostConfig) -> PathBuf {
 }
 
 /// The recorded compatibility level, or `FIRST_LEVEL` if the file is missing.
-pub(crate) fn recorded(config: &HostConfig) -> u32 {
+pub fn recorded(config: &HostConfig) -> u32 {
     let text = std::fs::read_to_string(file(config)).unwrap_or_default();
     text.trim().parse().unwrap_or(FIRST_LEVEL)
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use cluster::NodeId;
 use os::sync::Mutex;
 
-pub(crate) struct MemberLock {
+pub struct MemberLock {
     held: Mutex<Option<(NodeId, Instant)>>,
     /// The lock expires after this long, because its holder may have crashed.
     limit: Duration,

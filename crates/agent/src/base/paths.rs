@@ -39,7 +39,7 @@ pub fn server_dir(config: &HostConfig) -> Result<NodeDir, postgres::Error> {
 
 /// The owner of the server's directory. A witness may lack the PostgreSQL user, and then uses the current
 /// one.
-pub(crate) fn owner(config: &HostConfig) -> Result<RunAs, postgres::Error> {
+pub fn owner(config: &HostConfig) -> Result<RunAs, postgres::Error> {
     RunAs::for_server()
         .or_else(|why| if config.kind == Kind::Data { Err(why.into()) } else { Ok(RunAs::current()) })
 }

@@ -1,41 +1,32 @@
 //! The snapshot that the main loop publishes for all other tasks, above all the HTTP API.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
-use std::time::{Duration, Instant};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use api::Status;
-use api::certificates::FileExpiry;
 use api::proxies::{MemberProxy, ProxyStatus};
 use api::status::EtcdStatus;
 use assess::{Observed, Restarts};
 use cluster::health::Stalls;
-use cluster::rds::observation::FleetObservation;
-use cluster::report::{Checkup, Examination, Notified, Outage, Report};
-use cluster::{ClusterState, NodeId, Problem};
+use cluster::report::Report;
+use cluster::{ClusterState, NodeId};
 use failover::Controller;
 use failover::forecast::ClusterSnapshot;
-use failover::rds::Ages;
 use itertools::Itertools;
-use os::sync::Mutex;
 use peers::subscribers::{SUBSCRIBERS_MAX, Subscriber};
 use peers::{Principal, Subscribers};
 use tokio::sync::{Notify, watch};
 
 use super::clock;
-use super::failing_proxies::FailingProxies;
-use super::job_progress::JobProgress;
+use super::inbox::Inbox;
 use super::periodic::PeriodicSchedule;
 
 /// The main loop counts as stalled if it has not run for this long.
 pub const STALL_MS: u64 = 3_000;
 /// A proxy's status expires after this long. Proxies send it every second.
 pub const PROXY_STATUS_AGE_MAX: Duration = Duration::from_secs(5);
-/// An agent that still cannot start has repeated its error within this time.
-const START_ERROR_AGE_MAX: Duration = Duration::from_secs(90);
-/// The maximum age of an RDS observation in a report. The elapsed times in an older one would be out of date.
-const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The agent's view of the cluster, replaced as a whole by the main loop.
 #[derive(Clone, Debug, Default)]
@@ -103,13 +94,6 @@ impl Snapshot {
     }
 }
 
-/// The fields of `ServerReport` that the periodic checks decide. They apply to a stopped server too.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Fitness {
-    pub cannot_serve: Option<String>,
-    pub sorts_differently: bool,
-}
-
 #[derive(Debug, Default)]
 pub struct SharedSnapshot {
     snapshot: watch::Sender<Arc<Snapshot>>,
@@ -117,33 +101,9 @@ pub struct SharedSnapshot {
     pub late_turns: AtomicU64,
     /// Notified when the main loop runs late, which may be the first sign of a new CPU limit.
     pub(crate) ran_late: Notify,
-    pub(crate) cpu_limited: AtomicBool,
-    /// The service is being stopped, so this member should not become the primary.
-    pub(crate) stopping: AtomicBool,
+    pub inbox: Inbox,
     pub(crate) periodic: PeriodicSchedule,
-    pub(crate) failing_proxies: FailingProxies,
-    /// The result of the last periodic checks, for the next report.
-    pub(crate) checkup: Mutex<Option<Box<Checkup>>>,
-    /// The newest result of the costly checks, by this agent or another.
-    pub(crate) examination: Mutex<Option<Examination>>,
-    /// The lasting failures to send notifications or pings.
-    pub(crate) delivery_problems: Mutex<Vec<Problem>>,
-    /// Set by a successful `tanist notify`.
-    pub(crate) delivery_tested: AtomicBool,
-    /// Why other agents could not start, and when they said so.
-    pub(crate) start_errors: Mutex<BTreeMap<NodeId, (String, Instant)>>,
-    /// When this member last saw the cluster accept writes, in Unix milliseconds; 0 if never. It survives a restart.
-    pub(crate) writable_ms: AtomicU64,
-    pub(crate) outage: Mutex<Option<Box<Outage>>>,
-    pub(crate) fitness: Mutex<Fitness>,
-    pub(crate) jobs: JobProgress,
-    pub(crate) notified: Mutex<Option<Box<Notified>>>,
-    /// What the periodic checks have read of this host's certificates.
-    pub(crate) expiries: Mutex<Vec<FileExpiry>>,
-    /// Why the API does not use one of its files.
-    pub(crate) api_file_problem: Mutex<Option<String>>,
     pub(crate) subscribers: OnceLock<Subscribers>,
-    observed: RwLock<Option<(FleetObservation, Ages, Instant)>>,
 }
 
 impl SharedSnapshot {
@@ -180,7 +140,7 @@ impl SharedSnapshot {
 
     /// Waits briefly until the primary's report lists a standby that has just connected, so that a planned operation
     /// is not refused on a cluster that `status` already shows as settled.
-    pub(crate) async fn wait_for_primary_report(&self) {
+    pub async fn wait_for_primary_report(&self) {
         const LIMIT: Duration = Duration::from_secs(1);
         self.wait_for(LIMIT, |snapshot| !snapshot.forecast_input().primary_lacks_a_standby()).await;
     }
@@ -197,20 +157,6 @@ impl SharedSnapshot {
                 return self.aged();
             }
         }
-    }
-
-    /// Stores an RDS observation for the next report.
-    pub fn observe(&self, observation: FleetObservation, ages: Ages) {
-        *self.observed.write().unwrap_or_else(PoisonError::into_inner) =
-            Some((observation, ages, Instant::now()));
-    }
-
-    /// The last RDS observation, if it is recent.
-    #[must_use]
-    pub fn observed(&self) -> Option<(FleetObservation, Ages)> {
-        let last = self.observed.read().unwrap_or_else(PoisonError::into_inner).clone();
-        last.filter(|(.., at)| at.elapsed() < OBSERVATION_AGE_MAX)
-            .map(|(observation, ages, _)| (observation, ages))
     }
 
     pub fn set_subscribers(&self, subscribers: Subscribers) {
@@ -254,7 +200,7 @@ impl SharedSnapshot {
 
     /// The recent statuses of the subscribed proxies that `chosen` selects. A proxy on a database host uses
     /// its member's certificate, so it appears as `Principal::Node`.
-    pub(crate) fn proxy_statuses_of(&self, chosen: impl Fn(&Principal) -> bool) -> Vec<ProxyStatus> {
+    pub fn proxy_statuses_of(&self, chosen: impl Fn(&Principal) -> bool) -> Vec<ProxyStatus> {
         let Some(subscribers) = self.subscribers.get() else { return Vec::new() };
         let present = subscribers.present();
         let said = |s: &Subscriber| match (&s.who, &s.presence) {
@@ -275,22 +221,6 @@ impl SharedSnapshot {
         let mut all: Vec<ProxyStatus> = present.borrow().values().filter_map(said).collect();
         all.sort_by(|a, b| (&a.name, &a.listens).cmp(&(&b.name, &b.listens)));
         all
-    }
-
-    pub(crate) fn note_start_error(&self, node: &NodeId, why: &str) {
-        const CHARS_MAX: usize = 300;
-        let why = why.chars().take(CHARS_MAX).collect::<String>().replace(char::is_control, " ");
-        self.start_errors.lock().insert(node.clone(), (why, Instant::now()));
-    }
-
-    /// A heartbeat ends an earlier start error.
-    fn current_start_errors(&self, reports: &BTreeMap<NodeId, (Report, u64)>) -> BTreeMap<NodeId, String> {
-        let mut errors = self.start_errors.lock();
-        errors.retain(|node, (_, at)| {
-            let silence = reports.get(node).map_or(Duration::MAX, |(_, age)| Duration::from_millis(*age));
-            at.elapsed() < silence.min(START_ERROR_AGE_MAX)
-        });
-        errors.iter().map(|(node, (why, _))| (node.clone(), why.clone())).collect()
     }
 
     /// Publishes the controller's current view as the new snapshot.
@@ -321,8 +251,8 @@ impl SharedSnapshot {
             *snapshot = Snapshot {
                 stalls,
                 restarts,
-                start_errors: self.current_start_errors(&reports),
-                troubled_proxies: self.failing_proxies.all(),
+                start_errors: self.inbox.current_start_errors(&reports),
+                troubled_proxies: self.inbox.failing_proxies.all(),
                 grants: leader_only || failover::fencing::has_grants(&view),
                 waiting: controller.waiting().map(ToString::to_string),
                 deadline_ms: controller.guard_deadline(now).map_or(snapshot.deadline_ms, clock::boot_ms),

@@ -27,7 +27,7 @@ pub(crate) async fn answer(service: Arc<CutoverService>, call: CutoverCall) -> C
         let tidies = removes || matches!(call, CutoverCall::Upgrade(UpgradeCall::UpdateExtension { .. }));
         let answer = match call {
             // Release 0.2.0 asks for this. Later ones read it from the reports.
-            CutoverCall::Progress => to_answer(service.context.shared.jobs.cutover.lock().clone()),
+            CutoverCall::Progress => to_answer(service.context.shared.inbox.jobs.cutover.lock().clone()),
             CutoverCall::RemoveOld { up_to } => {
                 let was_removing = service.removal.try_lock().is_err();
                 let _alone = service.removal.lock().await;
@@ -49,7 +49,7 @@ pub(crate) async fn answer(service: Arc<CutoverService>, call: CutoverCall) -> C
 }
 
 /// Calls a member, which may be this one.
-pub(crate) async fn ask<T: DeserializeOwned>(
+pub async fn ask<T: DeserializeOwned>(
     service: &Arc<CutoverService>,
     node: &NodeId,
     call: CutoverCall,
@@ -64,7 +64,7 @@ pub(crate) async fn ask<T: DeserializeOwned>(
 }
 
 /// Removes the data directories of earlier epochs. Returns the members that had one.
-pub(crate) async fn remove_old_files(service: &Arc<CutoverService>) -> Result<Vec<String>, CodedError> {
+pub async fn remove_old_files(service: &Arc<CutoverService>) -> Result<Vec<String>, CodedError> {
     let failed = |why: String| {
         let remedy = "Repeat the command when 'tanist status' shows all members running";
         CodedError::new("TAN1133", format!("could not remove all old files: {why}. {remedy}"))

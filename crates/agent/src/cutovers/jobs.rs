@@ -89,7 +89,7 @@ pub(crate) async fn run(service: Arc<CutoverService>) {
             store_runs = superseded => store_runs,
             never = working => never,
         };
-        *service.context.shared.jobs.cutover.lock() = None;
+        *service.context.shared.inbox.jobs.cutover.lock() = None;
         if !store_runs {
             return;
         }

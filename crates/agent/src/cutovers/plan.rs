@@ -21,7 +21,7 @@ const ROLLBACK_RESERVE: Duration = Duration::from_secs(15);
 const STUCK_MARGIN: Duration = Duration::from_secs(60);
 
 /// The member that a cutover would start from.
-pub(crate) fn primary(state: &ClusterState) -> Result<&MemberId, CodedError> {
+pub fn primary(state: &ClusterState) -> Result<&MemberId, CodedError> {
     let why = if state.rds.is_some() {
         CommandRefusal::OverRds
     } else if let Some(follows) = &state.follows {
@@ -35,7 +35,7 @@ pub(crate) fn primary(state: &ClusterState) -> Result<&MemberId, CodedError> {
 }
 
 /// Plans a cutover that the cluster would accept now. Changes nothing.
-pub(crate) fn plan(
+pub fn plan(
     context: &AgentContext,
     purpose: Purpose,
     expected_pause: Duration,
@@ -66,7 +66,7 @@ pub(crate) fn plan(
 }
 
 /// Returns the ID of the new operation.
-pub(crate) async fn start(context: &AgentContext, term: Term, plan: CutoverPlan) -> Result<u64, CodedError> {
+pub async fn start(context: &AgentContext, term: Term, plan: CutoverPlan) -> Result<u64, CodedError> {
     let kind = plan.purpose.kind();
     let started = context.store.submit(start_command(context, term, plan)).await;
     match started.map(|state| state.operations.get(&kind).map(|operation| operation.id)) {

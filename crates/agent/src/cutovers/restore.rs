@@ -12,10 +12,10 @@ use postgres::cutover::Workspace;
 use tokio::time::timeout;
 
 use super::service::CutoverService;
-use crate::backups::restore_stage::{self, Recovered};
 use crate::backups::service::{BackupError, BackupResult};
-use crate::backups::undo::UndoCheck;
 use crate::base::context::AgentContext;
+use crate::cutovers::restore_stage::{self, Recovered};
+use crate::cutovers::undo::UndoCheck;
 use crate::rpc::{CutoverCall, PeerCall, SLOW_CALL_LIMIT, call_other_member};
 use crate::wal_transfer::staged;
 

@@ -14,13 +14,13 @@ use tokio::time::sleep;
 
 use super::upgrade::UpgradeService;
 use crate::backups::service::BackupService;
-use crate::backups::undo::UndoCheck;
 use crate::base::clock;
 use crate::base::context::AgentContext;
+use crate::cutovers::undo::UndoCheck;
 
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(crate) struct CutoverService {
+pub struct CutoverService {
     pub(super) context: Arc<AgentContext>,
     pub(super) backups: Arc<BackupService>,
     pub(super) upgrades: UpgradeService,
@@ -51,7 +51,7 @@ impl CutoverService {
     }
 
     pub(super) fn show(&self, doing: String) {
-        *self.context.shared.jobs.cutover.lock() = Some(doing);
+        *self.context.shared.inbox.jobs.cutover.lock() = Some(doing);
     }
 
     /// Repeats `update` until the store accepts or refuses it, or the job is abandoned.

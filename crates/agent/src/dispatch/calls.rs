@@ -28,7 +28,7 @@ use crate::wal_witness::receiver::WalWitness;
 
 /// Routes each call to the part of the agent that answers it.
 #[derive(Clone)]
-pub(crate) struct Dispatcher {
+pub struct Dispatcher {
     pub context: Arc<AgentContext>,
     pub certificates: Arc<CertificateManager>,
     pub secrets: Arc<SecretManager>,
@@ -114,13 +114,13 @@ impl Dispatcher {
         let yes = |()| Value::from(true);
         match call {
             PeerCall::Here => Ok(yes(())),
-            PeerCall::Stopping => Ok(shared.stopping.load(Ordering::Relaxed).into()),
+            PeerCall::Stopping => Ok(shared.inbox.stopping.load(Ordering::Relaxed).into()),
             PeerCall::TroubledProxies(proxies) => {
-                shared.failing_proxies.set(from, proxies);
+                shared.inbox.failing_proxies.set(from, proxies);
                 Ok(yes(()))
             }
             PeerCall::CannotStart(why) => {
-                shared.note_start_error(from, why);
+                shared.inbox.note_start_error(from, why);
                 Ok(yes(()))
             }
             PeerCall::Diagnostics => self.detached(self.clone().diagnose()).await,

@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a proxy that left while it had clients counts as unreachable. Nothing tells whether it still runs.
 const DEPARTED_FOR: Duration = Duration::from_secs(24 * 3600);
 
-pub(crate) type ProxyOutcome = (ProxyId, Result<ProxyClients, String>);
+pub type ProxyOutcome = (ProxyId, Result<ProxyClients, String>);
 
 pub(super) async fn answer(context: Arc<AgentContext>, call: ClientsCall) -> CallResult {
     match call {

@@ -34,17 +34,13 @@ const APPLICATION_NAME: &str = "tanist doctor";
 const INVALID_PASSWORD: &str = "28P01";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Occasion {
+pub enum Occasion {
     Doctor,
     /// The primary's databases are left out, so that applications do not notice the checks.
     Routine,
 }
 
-pub(crate) async fn collect(
-    context: &AgentContext,
-    secrets: &SecretStore,
-    occasion: Occasion,
-) -> Diagnostics {
+pub async fn collect(context: &AgentContext, secrets: &SecretStore, occasion: Occasion) -> Diagnostics {
     let mut found = Diagnostics {
         node: context.config.name.to_string(),
         asked_ms: clock::unix_ms(),

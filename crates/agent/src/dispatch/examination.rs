@@ -46,7 +46,7 @@ pub(crate) async fn run(dispatcher: Dispatcher) {
             due = Instant::now() + if problems.iter().any(is_open) { SHORT_INTERVAL } else { INTERVAL };
         }
         let problems = unattended::limited(problems, &shared.state().settings.accepted_problems);
-        let mut last = shared.examination.lock();
+        let mut last = shared.inbox.examination.lock();
         if last.as_ref().map_or(&[][..], |last| &last.problems) != problems {
             // The time keeps the order after all members have restarted.
             let sequence = last.as_ref().map_or(0, |last| last.sequence + 1).max(clock::unix_ms());

@@ -24,7 +24,7 @@ const VALIDATION_TIMEOUT: Duration = Duration::from_millis(4200);
 
 /// The members' combined verdicts on proposed settings.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SettingsValidation {
+pub struct SettingsValidation {
     /// Each objection, with the members that raised it.
     pub refused: BTreeMap<CodedError, Vec<NodeId>>,
     /// The parameters that would need a restart, with their current and new values.
@@ -37,7 +37,7 @@ pub(crate) struct SettingsValidation {
 }
 
 /// Validates `settings` on all data members concurrently.
-pub(crate) async fn validate_on_members(
+pub async fn validate_on_members(
     dispatcher: &Dispatcher,
     state: &Arc<ClusterState>,
     settings: &Settings,
@@ -97,10 +97,7 @@ impl SettingsValidation {
 
 /// The snapshot for checking a switchover, updated with the logical slots that each standby lacks. A report
 /// may omit a slot that was just created, or created while the agent was down.
-pub(crate) async fn snapshot_with_missing_slots(
-    dispatcher: &Dispatcher,
-    shared: &SharedSnapshot,
-) -> Snapshot {
+pub async fn snapshot_with_missing_slots(dispatcher: &Dispatcher, shared: &SharedSnapshot) -> Snapshot {
     let state = shared.state();
     // The cluster's settings do not show a `wal_level` from ALTER SYSTEM, so the servers are always asked.
     let (snapshot, mut asked) = (shared.aged(), JoinSet::new());

@@ -8,7 +8,7 @@
 //! shared secret instead of a token.
 
 mod by_secret;
-pub(crate) mod shared_secret;
+pub mod shared_secret;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,7 +77,7 @@ pub struct AdmitGrant {
     pub agents: Vec<String>,
     /// `None` with the embedded store.
     #[serde(default)]
-    pub(crate) etcd: Option<EtcdAccess>,
+    pub etcd: Option<EtcdAccess>,
 }
 
 pub type AdmitResponse = Result<AdmitGrant, String>;
@@ -172,7 +172,7 @@ async fn admit_host(
 }
 
 /// The fingerprints of the certificates in a file; empty without a readable one.
-pub(crate) fn fingerprints(file: Option<&std::path::Path>) -> Vec<String> {
+pub fn fingerprints(file: Option<&std::path::Path>) -> Vec<String> {
     let certificates = file.and_then(|file| identity::chain(file).ok()).unwrap_or_default();
     certificates.iter().map(|certificate| digest::sha256(certificate.as_ref())).collect()
 }
@@ -304,7 +304,7 @@ pub(crate) fn signer(
 }
 
 /// The peer addresses of all members except `but`.
-pub(crate) fn agents(state: &ClusterState, but: &NodeId) -> Vec<String> {
+pub fn agents(state: &ClusterState, but: &NodeId) -> Vec<String> {
     let others = state.members.iter().filter(|(n, m)| *n != but && m.has_membership());
     others.map(|(_, m)| m.addresses.peers.clone()).filter(|a| !a.is_empty()).collect()
 }

@@ -92,7 +92,7 @@ pub async fn prepare(
 }
 
 /// Checks the backup repository of `[first_start]` from this host. `staged` is the new data directory.
-pub(crate) async fn check_repository(config: &HostConfig, staged: &Path) -> postgres::Result<()> {
+pub async fn check_repository(config: &HostConfig, staged: &Path) -> postgres::Result<()> {
     let settings = &config.first_start.backup;
     let Some(repository) = settings.repository() else { return Ok(()) };
     let refused = |why: backup::Error| Error::FirstStart(format!("backup.repository: {why}"));

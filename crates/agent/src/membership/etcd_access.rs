@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 /// The etcd endpoints and credentials. It holds the contents of the credential files, not their paths.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct EtcdAccess {
+pub struct EtcdAccess {
     endpoints: Vec<String>,
     prefix: String,
     user: Option<String>,

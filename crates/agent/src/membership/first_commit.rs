@@ -13,7 +13,7 @@ use postgres::LocalServer;
 use store::Store;
 use tokio::runtime::Handle;
 
-pub(crate) fn file(config: &HostConfig) -> PathBuf {
+pub fn file(config: &HostConfig) -> PathBuf {
     config.data_dir.join("awaited-standbys")
 }
 

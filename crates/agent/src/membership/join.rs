@@ -177,7 +177,7 @@ fn is_replaced(state: &ClusterState, node: &NodeId, request: &JoinRequest) -> bo
 
 /// Whether any member has had a recent heartbeat from `node`. A join request under the name of a running
 /// member comes from another host, and would displace that member.
-pub(crate) fn is_reachable(snapshot: &Snapshot, node: &NodeId) -> bool {
+pub fn is_reachable(snapshot: &Snapshot, node: &NodeId) -> bool {
     let young = |age: u64| age < REACHABLE_MS;
     snapshot.reports.iter().any(|(speaker, (report, age))| {
         let by_others = report.hears.get(node).map(|heard| heard.saturating_add(*age));

@@ -17,7 +17,7 @@ use crate::monitor::stamp;
 pub(crate) type StoreWithInbox = (Store, Option<RaftInbox>);
 
 #[must_use]
-pub(crate) fn access(configured: &host_config::store::StoreSection) -> etcd::EtcdOptions {
+pub fn access(configured: &host_config::store::StoreSection) -> etcd::EtcdOptions {
     let of = configured.clone();
     etcd::EtcdOptions {
         endpoints: of.endpoints,

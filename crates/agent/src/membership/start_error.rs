@@ -15,7 +15,7 @@ use crate::security::server_tls::own_identity;
 const LIMIT: Duration = Duration::from_millis(500);
 
 /// Does nothing without a usable certificate.
-pub(crate) async fn announce(config: &HostConfig, why: &StartError) {
+pub async fn announce(config: &HostConfig, why: &StartError) {
     let Ok(identity) = own_identity(config) else { return };
     // The member's own port may be the cause.
     let wiring = PeersConfig { identity, listen: "127.0.0.1:0".into(), subscribers: Subscribers::default() };

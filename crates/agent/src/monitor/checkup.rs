@@ -51,7 +51,7 @@ pub async fn run(
             let ends = [&config.tls.cert, &config.tls.ca].map(|path| identity::ends_ms(path).ok());
             own.certificate_ends_ms = ends.into_iter().flatten().min();
             own.expiries = expiries::read(&config);
-            shared.expiries.lock().clone_from(&own.expiries);
+            shared.inbox.expiries.lock().clone_from(&own.expiries);
             own.free_bytes = diagnostics::free_bytes(&local.site().dir.pgdata()).ok();
         });
         let state =
@@ -79,10 +79,10 @@ pub async fn run(
             growth = VolumeGrowth::default();
         }
         checkup.problems.extend(growth.observe(config.name.as_str(), disk.free_bytes(), clock::now()));
-        checkup.problems.extend_from_slice(&shared.delivery_problems.lock());
+        checkup.problems.extend_from_slice(&shared.inbox.delivery_problems.lock());
         checkup.examination = newest_examination(&shared);
-        *shared.checkup.lock() = Some(Box::new(checkup));
-        *shared.fitness.lock() = verdict;
+        *shared.inbox.checkup.lock() = Some(Box::new(checkup));
+        *shared.inbox.fitness.lock() = verdict;
     }
 }
 
@@ -108,7 +108,7 @@ fn unusable_environment(config: &HostConfig) -> Option<Problem> {
 
 /// A revocation or a new certificate has no effect while its file is refused.
 fn unusable_file(config: &HostConfig, shared: &SharedSnapshot) -> Option<Problem> {
-    let why = server_tls::problem(config).or_else(|| shared.api_file_problem.lock().clone())?;
+    let why = server_tls::problem(config).or_else(|| shared.inbox.api_file_problem.lock().clone())?;
     let what = format!("{} cannot use a certificate or token file ({why})", config.name);
     Some(
         Problem::new("TAN0679", what, "correct the file; the agent reloads it within seconds")
@@ -128,7 +128,7 @@ fn newest_examination(shared: &SharedSnapshot) -> Option<Examination> {
     let snapshot = shared.snapshot();
     let heard =
         snapshot.reports.values().filter_map(|(report, _)| report.checkup.as_ref()?.examination.as_ref());
-    let mut own = shared.examination.lock();
+    let mut own = shared.inbox.examination.lock();
     *own = heard.chain(own.as_ref()).max_by_key(|examination| examination.sequence).cloned();
     own.clone()
 }

@@ -129,7 +129,7 @@ impl Member {
     fn recall_last_write(&self) {
         let text = std::fs::read_to_string(self.config.data_dir.join(FILE)).unwrap_or_default();
         if let Some(ms) = text.parse().ok().filter(|_| text.len() == DIGITS) {
-            self.shared.writable_ms.fetch_max(ms, Ordering::Relaxed);
+            self.shared.inbox.writable_ms.fetch_max(ms, Ordering::Relaxed);
         }
     }
 
@@ -137,7 +137,7 @@ impl Member {
         let (site, own) = (self.local.site(), auxiliary(self.config.data_dir.clone()));
         let mut round = Round::new(checks);
         round.announce(&own, true);
-        let contents = format!("{:0DIGITS$}", self.shared.writable_ms.load(Ordering::Relaxed));
+        let contents = format!("{:0DIGITS$}", self.shared.inbox.writable_ms.load(Ordering::Relaxed));
         round.own = self.own_device().map(|device| (device, own.path.join(FILE), contents));
         if self.has_database() {
             round.announce(&Directory { path: site.dir.pgdata(), contents: VolumeContents::Database }, false);

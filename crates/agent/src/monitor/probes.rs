@@ -92,7 +92,7 @@ pub(crate) async fn watch_cpu_limit(shared: Arc<SharedSnapshot>) {
     let mut group = CpuGroup::default();
     loop {
         let limited = group.is_limited();
-        if !shared.cpu_limited.swap(limited, Ordering::Relaxed) && limited {
+        if !shared.inbox.cpu_limited.swap(limited, Ordering::Relaxed) && limited {
             priority::raise_to_highest();
         }
         tokio::select! {

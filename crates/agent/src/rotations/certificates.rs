@@ -49,6 +49,6 @@ pub(super) async fn perform(
 }
 
 /// The call that makes a member trust `cas` in addition to its own.
-pub(crate) fn trust(cas: &TrustStore) -> PeerCall {
+pub fn trust(cas: &TrustStore) -> PeerCall {
     PeerCall::Trust { certificates: cas.certificates(), keys: cas.keys() }
 }

@@ -38,7 +38,7 @@ pub(crate) async fn run(dispatcher: Dispatcher) {
 }
 
 /// The state of an operation when a request stops waiting for it.
-pub(crate) enum Waited {
+pub enum Waited {
     Completed,
     NeedsOperator,
     /// The operation ended without completing, for this reason.
@@ -47,7 +47,7 @@ pub(crate) enum Waited {
     Running(String),
 }
 
-pub(crate) struct Coordinator<'a> {
+pub struct Coordinator<'a> {
     dispatcher: &'a Dispatcher,
     kind: OperationKind,
     /// Holds the operation's record while the compatibility level is below `OPERATION_LEVEL`, because older

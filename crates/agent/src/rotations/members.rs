@@ -15,7 +15,7 @@ use crate::rpc::{PeerCall, SecretsCall};
 
 const QUERY_LIMIT: Duration = Duration::from_secs(3);
 
-pub(crate) struct Members<'a> {
+pub struct Members<'a> {
     pub dispatcher: &'a Dispatcher,
     pub state: Arc<ClusterState>,
     /// If set, members refuse a call once the step that began at this revision has ended.

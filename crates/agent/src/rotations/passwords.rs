@@ -11,7 +11,7 @@ use super::members::Members;
 use crate::rpc::{PeerCall, SecretsCall};
 use crate::secret_rotation::steps::{MemberStates, adoption, unfinished};
 
-pub(crate) fn primary(state: &ClusterState) -> Option<&NodeId> {
+pub fn primary(state: &ClusterState) -> Option<&NodeId> {
     state
         .leadership
         .leader
@@ -20,7 +20,7 @@ pub(crate) fn primary(state: &ClusterState) -> Option<&NodeId> {
         .map(|leader| &leader.node)
 }
 
-pub(crate) async fn states(members: &Members<'_>) -> Result<MemberStates, String> {
+pub async fn states(members: &Members<'_>) -> Result<MemberStates, String> {
     members.ask_all(PeerCall::Secrets(SecretsCall::Standing)).await
 }
 

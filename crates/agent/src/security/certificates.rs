@@ -31,7 +31,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 /// How long a coordinator holds the rotation lock. The rotation itself times out after half of this.
 pub const ROTATION_LIMIT: Duration = Duration::from_secs(60);
 
-pub(crate) struct CertificateManager {
+pub struct CertificateManager {
     pub config: HostConfig,
     pub identity: Identity,
     pub peers: Peers,
@@ -231,6 +231,6 @@ impl CertificateManager {
     }
 }
 
-pub(crate) fn no_key(me: &NodeId) -> String {
+pub fn no_key(me: &NodeId) -> String {
     format!("{me} cannot sign certificates because it does not have the CA key")
 }

@@ -29,7 +29,7 @@ use crate::secret_rotation::state::{KnownSecrets, PendingFetch, SecretSet, SetDi
 /// How long the standbys may take to acknowledge the new passwords.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) struct SecretStore {
+pub struct SecretStore {
     config: HostConfig,
     known: RwLock<Arc<KnownSecrets>>,
     pub keyring: Keyring,
@@ -84,7 +84,7 @@ impl SecretStore {
 
 /// The file that holds the old and new secrets during a rotation. It takes precedence over the other secret
 /// files, which are derived from it.
-pub(crate) fn rotation_file(config: &HostConfig) -> PathBuf {
+pub fn rotation_file(config: &HostConfig) -> PathBuf {
     config.tls.key.with_file_name("secrets.between")
 }
 
@@ -99,12 +99,12 @@ fn derive(config: &HostConfig, known: &KnownSecrets) -> postgres::Result<()> {
     Ok(durable::replace_if_changed(&config.token_file, token.as_bytes(), RunAs::current()).map(drop)?)
 }
 
-pub(crate) fn read_token(file: &std::path::Path) -> Result<String, StartError> {
+pub fn read_token(file: &std::path::Path) -> Result<String, StartError> {
     strong_token(file).map_err(|why| StartError::Token { path: file.display().to_string(), why })
 }
 
 /// Reads a token, and refuses one that is short enough to be guessed.
-pub(crate) fn strong_token(file: &std::path::Path) -> Result<String, String> {
+pub fn strong_token(file: &std::path::Path) -> Result<String, String> {
     let token = text_file::read_token(file).map_err(|e| e.to_string())?;
     if token.len() < 16 {
         return Err("the token is shorter than 16 characters".to_string());
@@ -113,7 +113,7 @@ pub(crate) fn strong_token(file: &std::path::Path) -> Result<String, String> {
 }
 
 /// Handles other agents' requests to inspect and rotate this member's secrets.
-pub(crate) struct SecretManager {
+pub struct SecretManager {
     pub secret_store: Arc<SecretStore>,
     pub local: Arc<LocalServer>,
     pub peers: Peers,

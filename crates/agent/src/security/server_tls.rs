@@ -86,7 +86,7 @@ pub fn install(config: &HostConfig, dir: &NodeDir, run_as: RunAs) -> Result<Serv
 }
 
 /// This member's identity, provided that the certificate is this node's.
-pub(crate) fn own_identity(config: &HostConfig) -> Result<Identity, StartError> {
+pub fn own_identity(config: &HostConfig) -> Result<Identity, StartError> {
     let identity = identity(config)?;
     if *identity.bearer() == Principal::Node(config.name.clone()) {
         return Ok(identity);

@@ -34,12 +34,12 @@ pub(crate) async fn record(me: NodeId, store: Store, shared: Arc<SharedSnapshot>
             wall_ms: clock::unix_ms(),
         };
         let free = submitting.as_ref().is_none_or(JoinHandle::is_finished);
-        let before_ms = shared.writable_ms.load(Ordering::Relaxed);
+        let before_ms = shared.inbox.writable_ms.load(Ordering::Relaxed);
         let writable_ms = outages.observe(seen.snapshot, seen.stalls, before_ms, seen.wall_ms);
         if writable_ms != before_ms {
-            shared.writable_ms.store(writable_ms, Ordering::Relaxed);
+            shared.inbox.writable_ms.store(writable_ms, Ordering::Relaxed);
         }
-        *shared.outage.lock() = outages.outage().cloned().map(Box::new);
+        *shared.inbox.outage.lock() = outages.outage().cloned().map(Box::new);
         let mut due = incidents.next(&me, seen);
         if due.is_none() && !incidents.follows_outage() {
             due = outages.unrecorded(&me, seen.snapshot, seen.wall_ms);

@@ -50,7 +50,7 @@ pub fn server_log(pgdata: &Path, stderr: PathBuf) -> Option<Location> {
 }
 
 /// Whether Tanist or systemd wrote this line of the agent's log. Hooks and PostgreSQL can write there too.
-pub(crate) fn is_own_line(line: &str) -> bool {
+pub fn is_own_line(line: &str) -> bool {
     let mut message = line;
     // The journal puts the time, the host and the process first.
     if let Some((prefix, rest)) = line.split_once(": ")

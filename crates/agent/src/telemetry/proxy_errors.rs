@@ -40,7 +40,7 @@ pub(crate) async fn share(me: NodeId, peers: Peers, shared: Arc<SharedSnapshot>)
         if !std::mem::replace(&mut was_troubled, !proxies.is_empty()) && proxies.is_empty() {
             continue;
         }
-        shared.failing_proxies.set(&me, &proxies);
+        shared.inbox.failing_proxies.set(&me, &proxies);
         let state = shared.state();
         for (_, member) in state.members.iter().filter(|(node, m)| **node != me && m.has_membership()) {
             let (peers, address) = (peers.clone(), member.addresses.peers.clone());

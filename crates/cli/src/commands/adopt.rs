@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use agent::host::HostLayout;
-use agent::host::adopt::{self, RunningServer};
-use agent::host::existing::Origin;
 use anyhow::Result;
 use cluster::NodeId;
+use host_setup::host::HostLayout;
+use host_setup::host::adopt::{self, RunningServer};
+use host_setup::host::existing::Origin;
 use serde_json::json;
 
 use crate::client::{self, CONFIG};

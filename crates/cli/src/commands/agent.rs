@@ -4,10 +4,13 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use agent::host::declared;
+use agent::membership::start_error;
+use agent::{StartError, start};
 use anyhow::Result;
+use guard::client::Client as Guard;
 use host_config::HostConfig;
-use tokio::runtime::{Builder, Runtime};
+use host_setup::host::declared;
+use tokio::runtime::{Builder, Handle, Runtime};
 
 pub use super::run::Args;
 use crate::globals::Globals;
@@ -30,11 +33,35 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
             .name("declaration".into())
             .spawn(move || exit_if_changed(&config, &file))?;
     }
-    let agent = agent::start::run(config, actions.handle().clone(), proxy::member::check);
+    let agent = {
+        let runtime = actions.handle().clone();
+        async move {
+            let ended = serve(&config, runtime).await;
+            if let Err(why) = &ended {
+                start_error::announce(&config, why).await;
+            }
+            ended
+        }
+    };
     let ended = heartbeats.block_on(async { heartbeats.spawn(agent).await });
     guard::log::wait_until_written();
     ended??;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Makes this host a member if it is not one yet, and runs its agent with the API and the RDS observer.
+async fn serve(config: &HostConfig, runtime: Handle) -> Result<(), StartError> {
+    let (guard, mut news) = Guard::connect(&agent::guard_socket(config)).await?;
+    let mut liveness = declared::liveness::serve(config).await?;
+    declared::enroll(config, &guard, &mut news, &runtime).await?;
+    let agent = start::assemble(config.clone(), guard, news, runtime.clone(), proxy::member::check).await?;
+    let context = &agent.dispatcher.context;
+    declared::forget_pledge(config, &runtime);
+    runtime.spawn(declared::objection::run(config.clone(), context.shared.clone()));
+    runtime.spawn(rds_observer::observe(config.name.clone(), context.store.clone(), context.shared.clone()));
+    liveness.shutdown().await;
+    api_server::serve(agent.dispatcher.clone()).await?;
+    agent.run().await
 }
 
 /// Lets the guard start a new agent if the declaration changes while this host waits to create or join its cluster.

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use agent::host::existing::Origin;
-use agent::host::{self, HostLayout};
 use anyhow::Result;
 use cluster::NodeId;
 use cluster::policy::Sizing;
 use cluster::rds::Fleet;
 use host_config::HostConfig;
+use host_setup::host::existing::Origin;
+use host_setup::host::{self, HostLayout};
 use serde_json::json;
 
 use crate::globals::Globals;

@@ -4,11 +4,11 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use agent::host;
-use agent::host::adopt::{self, RunningServer};
-use agent::host::existing::Origin;
 use agent::token::JoinToken;
 use anyhow::Result;
+use host_setup::host;
+use host_setup::host::adopt::{self, RunningServer};
+use host_setup::host::existing::Origin;
 use serde_json::json;
 
 use crate::globals::Globals;

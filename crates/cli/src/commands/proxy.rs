@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use agent::host::declared::proxy::{Discontinuity, Enrollment};
 use anyhow::Result;
+use host_setup::host::declared::proxy::{Discontinuity, Enrollment};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::client::CONFIG;

@@ -6,8 +6,6 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use agent::host::HostError::NotReleasable;
-use agent::host::release::{HostRelease, UnmanagedServer};
 use anyhow::Result;
 use api::operations::ScheduleBody;
 use api::requests::TagsBody;
@@ -15,6 +13,8 @@ use api::status::{Activity, Role};
 use api::status::{MemberStatus, Status};
 use api::{Client, endpoints};
 use host_config::HostConfig;
+use host_setup::host::HostError::NotReleasable;
+use host_setup::host::release::{HostRelease, UnmanagedServer};
 use serde_json::json;
 
 use crate::client::{self, CONFIG};

@@ -7,8 +7,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use agent::host::HostLayout;
-use agent::host::restore::{self, NewHost, Outcome, Request, Summary};
 use anyhow::{Result, bail, ensure};
 use api::backups::RestoreBody;
 use backup::Recovery;
@@ -16,6 +14,8 @@ use cluster::NodeId;
 use cluster::operation::OperationKind;
 use cluster::report::Progress;
 use host_config::RestoreSection;
+use host_setup::host::HostLayout;
+use host_setup::host::restore::{self, NewHost, Outcome, Request, Summary};
 use os::sync::Mutex;
 use postgres::roles::SUPERUSER;
 use serde_json::json;

@@ -28,18 +28,18 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     let config = HostConfig::load(&args.config)?;
     // After a re-exec PostgreSQL is already running, and exiting with an error would stop it.
     if !guard::is_reexecuted() {
-        agent::mounts::check(&config, &args.config)?;
+        host_setup::mounts::check(&config, &args.config)?;
     }
     if args.check {
-        agent::preflight::check(&config)?;
+        host_setup::preflight::check(&config)?;
         return Ok(ExitCode::SUCCESS);
     }
     logging::configure("guard", &config.log);
     local_host::prepare(&config)?;
     if !guard::is_reexecuted() {
-        agent::host::declared::check(&config)?;
+        host_setup::host::declared::check(&config)?;
     }
-    agent::mounts::record(&config, &args.config);
+    host_setup::mounts::record(&config, &args.config);
     let program = own_program()?.display().to_string();
     // A declared host may have no file, or mount it through a symlink whose target changes, so do not resolve
     // the path.

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use agent::host::{HostLayout, Ports};
 use api::diagnostics::shell_word;
 use cluster::NodeId;
 use cluster::command::Kind;
 use host_config::{HostConfig, check_address, host_port};
+use host_setup::host::{HostLayout, Ports};
 use itertools::Itertools;
 use serde_json::Value;
 

@@ -180,7 +180,7 @@ impl Rebuilder {
         Ok(durable::replace(&done, b"", self.pg.site.run_as)?)
     }
 
-    pub(super) async fn wait_until_replayed(&self, needed: Lsn) -> Result<()> {
+    pub(crate) async fn wait_until_replayed(&self, needed: Lsn) -> Result<()> {
         let (mut seen, mut since) = (Lsn::ZERO, Instant::now());
         loop {
             let replayed = self.pg.replayed().await?;

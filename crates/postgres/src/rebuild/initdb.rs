@@ -121,7 +121,7 @@ pub(super) fn explain(error: Error) -> Error {
 
 /// Runs initdb with the declared `INITDB_PARAMETERS`. They are added to a copy of its input files, because `--set`
 /// requires PostgreSQL 16.
-pub(super) async fn run_initdb(
+pub(crate) async fn run_initdb(
     pg: &Instance,
     programs: &Programs,
     config: &ServerConfig,

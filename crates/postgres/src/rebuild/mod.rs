@@ -4,18 +4,16 @@ mod base_backup;
 mod catch_up;
 mod clone;
 mod collected_wal;
-pub mod cutover;
 mod diverged_wal;
 mod held_wal;
-mod initdb;
+pub(crate) mod initdb;
 mod initial_sql;
 mod plan;
 mod rewind_relay;
-mod space;
+pub(crate) mod space;
 mod tablespaces;
 mod unreplayed_wal;
-pub mod upgrade_check;
-mod volumes;
+pub(crate) mod volumes;
 
 use std::fs;
 use std::path::Path;
@@ -53,11 +51,11 @@ const SHUTDOWNS_MAX: u32 = 3;
 
 /// Creates, rewinds and re-clones the data directory.
 pub struct Rebuilder {
-    pg: Arc<Instance>,
-    scanner: Arc<WalScanner>,
+    pub(crate) pg: Arc<Instance>,
+    pub(crate) scanner: Arc<WalScanner>,
     sources: Arc<SourceConnector>,
-    lifecycle: Arc<Lifecycle>,
-    follower: Arc<Follower>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) follower: Arc<Follower>,
     /// Whether `stage_initdb` has succeeded. It is not stored: after a crash the directory is built again.
     is_staged: AtomicBool,
 }

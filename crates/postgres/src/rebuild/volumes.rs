@@ -264,13 +264,13 @@ fn bad(path: &Path, why: &str) -> Error {
 }
 
 /// Whether a top-level entry holds database state, unlike a log directory.
-pub(super) fn is_database_entry(name: &str) -> bool {
+pub(crate) fn is_database_entry(name: &str) -> bool {
     let of_postgres = name.starts_with("pg_") && !name.contains('.');
     ["base", "global"].contains(&name) || (of_postgres && !["pg_log", "pg_stat_tmp"].contains(&name))
 }
 
 /// Whether an entry of `pg_wal` belongs to PostgreSQL or Tanist.
-pub(super) fn is_wal_entry(entry: &Path) -> bool {
+pub(crate) fn is_wal_entry(entry: &Path) -> bool {
     let name = name_of(entry);
     let stem = name.split('.').next().unwrap_or_default();
     let is_wal = [8, 24].contains(&stem.len()) && stem.bytes().all(|b| b.is_ascii_hexdigit());
@@ -290,7 +290,7 @@ fn move_entries(from: &Path, to: &Path, except: &[&str]) -> Result<()> {
     Ok(durable::sync_dir(to)?)
 }
 
-pub(super) fn copy_tree(from: &Path, to: &Path, owner: RunAs) -> Result<()> {
+pub(crate) fn copy_tree(from: &Path, to: &Path, owner: RunAs) -> Result<()> {
     durable::make_dir(to, 0o700, owner)?;
     for entry in entries(from)? {
         let destination = to.join(entry.file_name().unwrap_or_default());
@@ -305,7 +305,7 @@ pub(super) fn copy_tree(from: &Path, to: &Path, owner: RunAs) -> Result<()> {
 }
 
 /// Lists a directory; empty if it does not exist.
-pub(super) fn entries(dir: &Path) -> Result<Vec<PathBuf>> {
+pub(crate) fn entries(dir: &Path) -> Result<Vec<PathBuf>> {
     match fs::read_dir(dir) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
         listed => {
@@ -318,15 +318,15 @@ fn remove_entry(path: &Path) -> Result<()> {
     if path.is_dir() { remove_tree(path) } else { fs::remove_file(path).map_err(Error::file("remove", path)) }
 }
 
-pub(super) fn rename(from: &Path, to: &Path) -> Result<()> {
+pub(crate) fn rename(from: &Path, to: &Path) -> Result<()> {
     fs::rename(from, to).map_err(Error::file("rename", from))
 }
 
-pub(super) fn real_path(path: &Path) -> Result<PathBuf> {
+pub(crate) fn real_path(path: &Path) -> Result<PathBuf> {
     fs::canonicalize(path).map_err(Error::file("resolve", path))
 }
 
-pub(super) fn name_of(path: &Path) -> &str {
+pub(crate) fn name_of(path: &Path) -> &str {
     path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 

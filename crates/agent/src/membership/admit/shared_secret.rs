@@ -29,7 +29,7 @@ const RESPONSE: &[u8] = b"tanist response\0";
 /// A request to a seed host. Each response is a `Result` whose error is a message.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum SeedRequest {
+pub enum SeedRequest {
     /// Asks for the seed's state, and optionally for its pledge to let only the requester create the cluster.
     /// Returns an `Applicant`, or `None` if the seed is already a member.
     Query(Option<PledgeRequest>),
@@ -52,7 +52,7 @@ pub(crate) enum SeedRequest {
 
 /// The credentials for the HTTP API. The member secret gives access to them in any case, by admission.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct ApiGrant {
+pub struct ApiGrant {
     pub token: String,
     pub authorities: String,
 }
@@ -60,7 +60,7 @@ pub(crate) struct ApiGrant {
 /// The credentials and settings that a proxy receives when it enrolls. The proxy secret gives access to
 /// nothing else.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct ProxyGrant {
+pub struct ProxyGrant {
     pub certificate: String,
     pub authorities: String,
     pub settings: ProxySettings,
@@ -72,7 +72,7 @@ pub(crate) struct ProxyGrant {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AskError {
+pub enum AskError {
     #[error("{0}")]
     Unreachable(String),
     #[error("it has a different secret, or none")]
@@ -83,7 +83,7 @@ pub(crate) enum AskError {
 }
 
 #[derive(PartialEq, Eq)]
-pub(crate) struct SharedSecret(Vec<u8>);
+pub struct SharedSecret(Vec<u8>);
 
 impl SharedSecret {
     /// Reads the secret from `file`. Callers do so at each use, so that it can be replaced without a restart.
@@ -147,7 +147,7 @@ impl SeedRequest {
 }
 
 /// A request that was authenticated with the shared secret required for its kind.
-pub(crate) struct ProvenRequest {
+pub struct ProvenRequest {
     pub request: SeedRequest,
     secret: SharedSecret,
     binding: ChannelBinding,
@@ -167,7 +167,7 @@ impl ProvenRequest {
 }
 
 /// The configuration on which all hosts must agree. `major` is this host's PostgreSQL major version.
-pub(crate) fn declaration(config: &HostConfig, major: Option<u32>) -> Declaration {
+pub fn declaration(config: &HostConfig, major: Option<u32>) -> Declaration {
     let (cluster, seeds) = (config.cluster.clone(), config.seeds.clone());
     Declaration { cluster, seeds, uses_etcd: config.etcd().is_some(), major }
 }

@@ -15,7 +15,8 @@ use postgres::collations::ChangedCollation;
 use postgres::databases::{DatabaseCheck, Hints};
 use postgres::extensions::Libraries;
 
-use crate::base::snapshot::{Fitness, SharedSnapshot, Snapshot};
+use crate::base::inbox::Fitness;
+use crate::base::snapshot::{SharedSnapshot, Snapshot};
 
 /// Limits each list in a heartbeat.
 const ITEMS_MAX: usize = 64;

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use agent::host::declared::api_access;
 use anyhow::Result;
 use host_config::HostConfig;
+use host_setup::host::declared::api_access;
 
 use crate::client::CONFIG;
 use crate::output;

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use agent::host::unit;
 use anyhow::Result;
+use host_setup::host::unit;
 
 #[derive(clap::Args)]
 pub struct Args {

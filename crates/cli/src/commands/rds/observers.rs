@@ -134,7 +134,7 @@ pub async fn init(aws: &Aws, id: &InstanceId, args: &InitArgs, json: bool) -> Re
 
 /// Whether this host belongs to a running cluster with the primary and the policy of `fleet`.
 async fn is_observed(args: &InitArgs, fleet: &Fleet) -> bool {
-    let Ok(host) = HostConfig::load(&args.host.host.dir.join(agent::host::CONFIG)) else { return false };
+    let Ok(host) = HostConfig::load(&args.host.host.dir.join(host_setup::host::CONFIG)) else { return false };
     let Ok(status) = client::of_host(&host).current_status().await else { return false };
     status.leader.as_deref() == Some(fleet.primary.as_str()) && status.rds.as_ref() == Some(&fleet.policy)
 }
