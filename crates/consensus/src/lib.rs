@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod abstention;
+mod cut_off;
 mod log;
 mod machine;
 mod message;

@@ -15,6 +15,7 @@ use raft::{Config, RawNode, Ready, StateRole};
 use slog::{Discard, Logger, o};
 
 use crate::abstention::Abstention;
+use crate::cut_off::CutOffWatch;
 use crate::log::MemoryLog;
 use crate::message::{Entry, HardState, Message, Snapshot, Voters};
 
@@ -59,6 +60,7 @@ pub struct RaftMachine {
     loss_accepted: usize,
     /// The number of remaining ticks during which `awaits_operator()` returns true.
     awaits_operator: usize,
+    cut_off: CutOffWatch,
 }
 
 /// Identifies one linearizable read.
@@ -144,6 +146,7 @@ impl RaftMachine {
             abstention: None,
             loss_accepted: 0,
             awaits_operator: 0,
+            cut_off: CutOffWatch::default(),
         })
     }
 
@@ -194,6 +197,17 @@ impl RaftMachine {
         }
     }
 
+    /// Call this after each tick. While `everyone_is_needed`, a follower takes over from a leader that some voter
+    /// cannot reach. At other times the leader stays, so that a bad link cannot keep moving it.
+    pub fn lead_for_cut_off_voter(&mut self, everyone_is_needed: bool) {
+        if !everyone_is_needed {
+            self.cut_off = CutOffWatch::default();
+        } else if self.cut_off.has_lasted(self.term(), self.timing.election) {
+            self.cut_off = CutOffWatch::default();
+            self.transfer_leader(self.raw.raft.id);
+        }
+    }
+
     /// Starts an election without waiting for the timeout.
     pub fn campaign(&mut self) {
         let _ = self.raw.campaign();
@@ -222,6 +236,9 @@ impl RaftMachine {
         if beats && message.term >= self.term() && message.commit > self.raw.raft.raft_log.last_index() {
             self.lost_entries = true;
             return;
+        }
+        if message.get_msg_type() == MessageType::MsgRequestPreVote && self.leader() != 0 && !self.leads() {
+            self.cut_off.record(self.term(), self.ticks);
         }
         let raft = &self.raw.raft;
         let own = (raft.raft_log.last_term(), raft.raft_log.last_index());

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use cluster::command::{Change, Command};
 use cluster::raft_voters::{VoterChange as Voting, next_change};
+use cluster::state::Phase;
 use cluster::{ClusterState, Term};
 use consensus::{HardState, MemoryLog, Message, RaftMachine, RaftTiming, ReadId, Snapshot, Voters};
 use failover::ControllerEvent;
@@ -140,6 +141,8 @@ impl World {
         }
         self.raft_drain_inbox(at);
         self.raft_with(at, RaftMachine::tick);
+        let is_electing = self.peer(at).state.leadership.phase != Phase::Open;
+        self.raft_with(at, |machine| machine.lead_for_cut_off_voter(is_electing));
         self.raft_repeat(at);
         self.raft_sync_voters(at);
         self.raft_work(at, generation);
