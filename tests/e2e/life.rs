@@ -55,11 +55,13 @@ async fn live(name: &str, random: Random, all: Vec<Step>) {
     checks::restart_for_slot(&life).await;
     for (number, step) in (1..).zip(all) {
         println!("seed {}, step {number} at {:.0?}: {step:?}", life.random.seed, began.elapsed());
+        life.receiver.entries.lock().unwrap().clear();
         life.start_load().await;
         steps::take(&mut life, step).await;
         life.cluster.writes_flow().await;
         life.stop_load().await;
         checks::settle(&life).await;
         checks::verify(&life).await;
+        checks::verify_notifications(&life, step);
     }
 }

@@ -49,6 +49,7 @@ mod proxy;
 mod proxy_settings;
 mod random;
 mod reads;
+mod receiver;
 mod recovery;
 mod refusals;
 mod restore_in_place;

@@ -1,10 +1,7 @@
 //! What the operator is told: notifications, the log, and the support bundle.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
 use std::process::Command;
-use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use fault_matrix::fault;
@@ -15,66 +12,10 @@ use crate::backups::commands::{assert_fails, stdout};
 use crate::backups::repository::Repository;
 use crate::backups::source::{self, MANUAL};
 use crate::harness::{TestCluster, local_sql, run_test, tanist, try_tanist, wait_until};
+use crate::receiver::{Receiver, restart_agent, set_host_keys};
 
 /// Every planted secret contains this.
 const SECRET: &str = "hush";
-
-/// Records each entry of each message, and each ping as the kind `ping`. It never answers the path `/slow`.
-#[derive(Clone)]
-struct Receiver {
-    url: String,
-    entries: Arc<Mutex<Vec<Value>>>,
-}
-
-impl Receiver {
-    fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let receiver =
-            Self { url: format!("http://{}", listener.local_addr().unwrap()), entries: Arc::default() };
-        let own = receiver.clone();
-        std::thread::spawn(move || {
-            for socket in listener.incoming().flatten() {
-                let own = own.clone();
-                std::thread::spawn(move || own.serve(socket));
-            }
-        });
-        receiver
-    }
-
-    fn serve(&self, mut socket: TcpStream) -> Option<()> {
-        let mut reader = BufReader::new(&socket);
-        let head: Vec<String> =
-            (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
-        if head.first()?.contains("/slow") {
-            return reader.read_to_end(&mut Vec::new()).ok().map(drop);
-        }
-        let mut message = json!({ "entries": [{ "kind": "ping", "code": "", "what": "" }] });
-        if let Some(length) = head.iter().find_map(|line| line.strip_prefix("Content-Length: ")) {
-            message = serde_json::from_reader(reader.take(length.parse().ok()?)).ok()?;
-        }
-        for entry in message["entries"].as_array()? {
-            let mut entry = entry.clone();
-            entry["message"] = message.clone();
-            self.entries.lock().unwrap().push(entry);
-        }
-        socket.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").ok()
-    }
-
-    /// The entries of this kind whose code or description contains `text`.
-    fn find(&self, kind: &str, text: &str) -> Vec<Value> {
-        let matches = |entry: &&Value| {
-            entry["kind"] == kind && format!("{} {}", entry["code"], entry["what"]).contains(text)
-        };
-        self.entries.lock().unwrap().iter().filter(matches).cloned().collect()
-    }
-
-    /// Returns the sender.
-    async fn wait_until(&self, kind: &str, text: &str, since: Instant) -> String {
-        wait_until(|| !self.find(kind, text).is_empty(), &format!("the {kind} '{text}'")).await;
-        println!("{kind} '{text}' after {:?}", since.elapsed());
-        self.find(kind, text)[0]["message"]["sender"].as_str().unwrap().into()
-    }
-}
 
 /// Gives each member the receiver, and a hook that prints secrets.
 async fn configure(cluster: &TestCluster, receiver: &Receiver) {
@@ -85,24 +26,16 @@ async fn configure(cluster: &TestCluster, receiver: &Receiver) {
         fs::write(&ping, format!("{}/hush-ping", receiver.url)).unwrap();
         fs::write(&variables, "KEY = 'hush-variable'\n").unwrap();
         let token = cluster.stage.plan.token_file();
-        let mut config: toml::Table = fs::read_to_string(dir.join("tanist.toml")).unwrap().parse().unwrap();
         let hook = json!(["/bin/grep", "-hsv", "hush-argument", webhook, ping, variables, token]);
-        for (section, key, value) in [
+        let keys = [
             ("notifications", "webhook_url_file", json!(webhook)),
             ("notifications", "ping_url_file", json!(ping)),
             ("notifications", "ping_interval_s", json!(5)),
             ("postgres", "environment_file", json!(variables)),
             ("hooks", "on_role_change", hook),
-        ] {
-            let section = config.entry(section).or_insert(toml::Table::new().into()).as_table_mut().unwrap();
-            section.insert(key.into(), toml::Value::try_from(value).unwrap());
-        }
-        fs::write(dir.join("tanist.toml"), config.to_string()).unwrap();
-        let old = cluster.stage.pids(node).agent;
-        fault::kill_agent(&cluster.stage, node);
-        wait_until(|| cluster.stage.pids(node).agent.is_some_and(|pid| Some(pid) != old), "a new agent")
-            .await;
-        cluster.whole().await;
+        ];
+        set_host_keys(&dir, &keys);
+        restart_agent(cluster, node).await;
     }
     wait_until(|| try_tanist(cluster, &["notify"]).is_ok(), "a test message from every member").await;
     receiver.entries.lock().unwrap().clear();

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::consumer::wait_until_slot_is_current;
 use super::hosts::{Life, Role};
+use super::steps::Step;
 use crate::backups::source::command;
 use crate::harness::{TestCluster, WAIT_TIMEOUT, try_local_sql, try_tanist, wait_until};
 
@@ -65,6 +66,15 @@ pub async fn verify(life: &Life) {
 
     cluster.wait_until("a status without problems", |s| s.problems.is_empty() && s.proxies.len() == 1).await;
     wait_until_doctor_finds_nothing(cluster).await;
+}
+
+/// Planned work sends no problem notification.
+pub fn verify_notifications(life: &Life, step: Step) {
+    let problems = life.receiver.find("problem", "");
+    for problem in &problems {
+        println!("notified: {} {}", problem["code"], problem["what"]);
+    }
+    assert!(problems.is_empty() || !step.is_planned(), "{step:?} sent a problem notification");
 }
 
 async fn wait_until_doctor_finds_nothing(cluster: &TestCluster) {

@@ -17,6 +17,7 @@ use crate::backups::source::{command, enable};
 use crate::harness::{TestCluster, local_sql, tanist};
 use crate::operations::release;
 use crate::random::Random;
+use crate::receiver::{Receiver, restart_agent};
 
 /// A member's role is the first letter of its name.
 #[derive(Clone, Copy, PartialEq)]
@@ -34,6 +35,8 @@ pub struct Life {
     /// The writes of all loads that have ended.
     pub history: History,
     pub consumer: Consumer,
+    /// The webhook of every member.
+    pub receiver: Receiver,
     hosts: u32,
     loads: u32,
 }
@@ -49,13 +52,18 @@ impl Life {
         })
         .await;
         cluster.load.take().unwrap().finish().await;
+        let receiver = Receiver::start();
+        for node in &cluster.stage.plan.nodes {
+            receiver.subscribe_to(&cluster.stage.plan.node_dir(node));
+            restart_agent(&cluster, node).await;
+        }
         let repository = Repository::directory(&cluster.stage.plan, "repository");
         // Up to ten members share the processors here.
         enable(&cluster, &repository, &["wal_level=logical", "failure_detection_ms=5000"]).await;
         local_sql(&cluster, &cluster.leader().await, CREATE_SLOT);
         let consumer = Consumer::start(&cluster);
         let history = History { operations: Vec::new() };
-        let mut life = Self { cluster, calendar, random, history, consumer, hosts: 2, loads: 0 };
+        let mut life = Self { cluster, calendar, random, history, consumer, receiver, hosts: 2, loads: 0 };
         life.add_host(Role::Candidate);
         life.add_host(Role::Delayed);
         life
@@ -99,6 +107,7 @@ impl Life {
         let ports = [("api", node.api), ("peers", node.peers), ("pg", node.postgres)];
         join.args(ports.map(|(of, port)| format!("--{of}-port={port}")));
         stdout(join.arg("--pg-bin").arg(&plan.pg_bin));
+        self.receiver.subscribe_to(&plan.node_dir(&node));
         plan.nodes.push(node.clone());
         self.cluster.stage.start(&node).unwrap();
         node

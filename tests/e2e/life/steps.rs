@@ -34,6 +34,22 @@ pub enum Step {
     Years(u64),
 }
 
+impl Step {
+    /// Whether the step consists of Tanist's own commands, without a fault or a jump of the clock.
+    pub fn is_planned(self) -> bool {
+        matches!(
+            self,
+            Self::Switchover
+                | Self::Resize
+                | Self::RotatePasswords
+                | Self::SwitchoverDuringClone
+                | Self::RestoreInPlace
+                | Self::ReplaceAllHosts
+                | Self::Upgrade
+        )
+    }
+}
+
 pub const ROUTINE: [Step; 10] = [
     Step::Switchover,
     Step::CrashPrimary,
