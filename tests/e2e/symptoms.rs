@@ -1,15 +1,17 @@
 //! Harm that no heartbeat shows is reported without `tanist doctor`, and an outage is recorded in full.
 
 use std::fs;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use api::Status;
 use fault_matrix::fault;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use serde_json::json;
 
-use crate::harness::{TestCluster, local_sql, run_test, tanist, try_tanist, wait_until};
+use crate::harness::{TestCluster, local_sql, require_root, run_test, tanist, try_tanist, wait_until};
+use crate::receiver::set_host_keys;
 
 fn keys(status: &Status) -> Vec<String> {
     status.problems.iter().map(|problem| problem.key().to_string()).collect()
@@ -150,4 +152,58 @@ fn lost_proxy_start_error_and_outage_without_a_majority_are_reported() {
         cluster.whole().await;
         cluster.end().await;
     });
+}
+
+#[test]
+fn promise_is_withdrawn_while_no_standby_could_take_over() {
+    if !require_root("a port that is closed between standbys") {
+        return;
+    }
+    run_test(async {
+        let cluster = TestCluster::begin_with("no-successor", |options| options.isolate = true).await;
+        let primary = cluster.leader().await;
+        let standbys: Vec<_> =
+            cluster.stage.plan.nodes.iter().filter(|node| **node != primary).cloned().collect();
+        let is_withdrawn = |code: &'static str| {
+            move |s: &Status| {
+                s.outlook.may_fail == 0 && s.writable && s.problems.iter().any(|p| p.code == code)
+            }
+        };
+        let is_promised = |status: &Status| status.outlook.may_fail == 1;
+
+        let closed = fault::link::close_port(&cluster.stage, &standbys[0], &standbys[1..]).unwrap();
+        full_proxy_is_reported(&cluster).await;
+        cluster.wait_until("the closed port", is_withdrawn("TAN0798")).await;
+        drop(closed);
+        cluster.wait_until("the promise", is_promised).await;
+
+        let dir = cluster.stage.plan.node_dir(&standbys[0]);
+        set_host_keys(&dir, &[("hooks", "pre_promote", json!(["/no/such/program"]))]);
+        fault::kill_agent(&cluster.stage, &standbys[0]);
+        local_sql(&cluster, &standbys[1], "ALTER SYSTEM SET default_transaction_read_only = on");
+        cluster.wait_until("the missing hook", is_withdrawn("TAN0663")).await;
+        cluster.wait_until("the read-only standby", is_withdrawn("TAN0781")).await;
+        local_sql(&cluster, &standbys[1], "ALTER SYSTEM RESET default_transaction_read_only");
+        let status = cluster.wait_until("the promise", is_promised).await;
+        assert_eq!(status.outlook.successor.as_deref(), Some(standbys[1].name.as_str()));
+    });
+}
+
+async fn full_proxy_is_reported(cluster: &TestCluster) {
+    let file = cluster.stage.plan.dir.join("proxy.toml");
+    cluster.stage.stop_proxy();
+    fs::write(&file, format!("clients_max = 2\n{}", fs::read_to_string(&file).unwrap())).unwrap();
+    cluster.stage.start_proxy().unwrap();
+    cluster.wait_until("the proxy", |status| !status.proxies.is_empty()).await;
+    let mut psql = Command::new(cluster.stage.plan.pg_bin.join("psql"));
+    psql.args(["-Xq", &cluster.stage.document().write_url]).stdin(Stdio::piped());
+    let idle = [(); 2].map(|()| psql.spawn().unwrap());
+    let has_client = |status: &Status| status.proxies.iter().any(|proxy| proxy.clients == 2);
+    cluster.wait_until("the idle clients", has_client).await;
+    let is_reported = || tanist(cluster, &["problem", "list"]).contains("admits no more clients");
+    wait_until(|| through_proxy(cluster, "SELECT 1").is_empty() && is_reported(), "the full proxy").await;
+    for mut client in idle {
+        client.wait().unwrap();
+    }
+    wait_until(|| through_proxy(cluster, "SELECT 1") == "1" && !is_reported(), "room in the proxy").await;
 }

@@ -201,6 +201,7 @@ impl Agent {
             let fitness = self.context.shared.inbox.fitness.lock();
             server.cannot_serve.clone_from(&fitness.cannot_serve);
             server.sorts_differently = fitness.sorts_differently;
+            server.cannot_lead = fitness.cannot_lead;
         }
         let effects = self.controller.step(clock::now(), clock::unix_ms(), event);
         self.carry_out(effects, channels);

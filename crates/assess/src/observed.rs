@@ -110,6 +110,17 @@ impl<'a> Observed<'a> {
         broken
     }
 
+    /// The pairs of standbys of which the first cannot connect to the PostgreSQL port of the second.
+    pub(crate) fn closed_ports(&self) -> Vec<(&'a NodeId, &'a NodeId)> {
+        let mut closed = Vec::new();
+        for report in self.all_fresh() {
+            let others = report.checkup.iter().flat_map(|checkup| &checkup.closed_ports);
+            let running = others.filter(|other| self.fresh(other).is_some());
+            closed.extend(running.map(|other| (&report.member.node, other)));
+        }
+        closed
+    }
+
     /// The standbys that cannot hear a voter which others hear. It may be the agent that computes this status.
     fn standbys_cut_from_a_running_member(&self) -> Vec<&'a NodeId> {
         let is_heard = |node: &NodeId| {
@@ -140,6 +151,7 @@ impl<'a> Observed<'a> {
         let mut unavailable: BTreeSet<&NodeId> = self.state.members.keys().filter(is_lost).collect();
         unavailable.extend(self.standbys_cut_from_a_running_member());
         let mut links = self.broken_links();
+        links.extend(self.closed_ports());
         loop {
             links.retain(|(a, b)| !unavailable.contains(a) && !unavailable.contains(b));
             let ends = links.iter().flat_map(|(a, b)| [*a, *b]);

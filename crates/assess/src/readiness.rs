@@ -75,7 +75,9 @@ pub(crate) fn outlook(observed: &Observed<'_>, leads: &LeaderReport) -> Failover
         let able = member.is_some_and(|m| m.kind == Kind::Data && m.state == MemberState::Voter && m.leads());
         let server = report(&p.member).and_then(|r| r.server.as_ref());
         able && replies(&p.member)
-            && server.is_none_or(|server| server.cannot_serve.is_none() && server.wal_damage.is_none())
+            && server.is_none_or(|server| {
+                server.cannot_serve.is_none() && !server.cannot_lead && server.wal_damage.is_none()
+            })
             && counts(&p.member)
             && !volumes(&p.member).iter().any(|fault| fault.disqualifies(of_primary))
     };

@@ -348,6 +348,9 @@ pub struct ServerReport {
     /// This host's libraries sort text differently from those with which the indexes were built.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub sorts_differently: bool,
+    /// This member can serve reads, but its promotion would fail or leave writers without a server.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub cannot_lead: bool,
     /// Why the server cannot be started or reached.
     pub trouble: Option<String>,
     /// The server is slow because its own processes compete for the CPU, so a timeout proves no fault.

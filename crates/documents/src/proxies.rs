@@ -81,6 +81,9 @@ pub struct ProxyStatus {
     /// The last refusal, if the cluster's `pg_hba.conf` rules have refused every recent login.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub locked_out: Option<String>,
+    /// Why the proxy has admitted none of its recent clients, if it is at a limit of its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub full: Option<String>,
     /// Whether the proxy listens on TCP and offers its clients no TLS.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_tls: bool,

@@ -8,7 +8,7 @@ use std::future::poll_fn;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use subtle::ConstantTimeEq;
 use tokio::time::timeout;
@@ -268,6 +268,7 @@ pub(crate) async fn accept(next: impl AsyncFn() -> io::Result<Stream>, acceptor:
             // still served.
             Err(why) => {
                 tracing::warn!(%why, "could not accept connection");
+                acceptor.reactor.pooler.global.failures.lock().had_no_room(&why.to_string(), Instant::now());
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }

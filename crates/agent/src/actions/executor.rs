@@ -43,7 +43,7 @@ const CHECKPOINT_DELAY: Duration = Duration::from_millis(100);
 const STORE_READS_MAX: u32 = 4;
 const STORE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The retry interval of a failing `pre_promote` hook when this host is the only candidate.
+/// The retry interval of a failing `pre_promote` hook, once every candidate has had its turn.
 const HOOK_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 pub struct Executor {
@@ -360,16 +360,21 @@ impl ActionContext {
         let (state, me) = (self.view.state(), self.view.me());
         let before = state.elections.iter().rev().nth(1);
         let alone = before.is_some_and(|e| e.opened.is_none() && e.leader.node == me);
+        let mut unopened = state.elections.iter().rev().skip(1).take_while(|e| e.opened.is_none());
+        let has_failed_before = unopened.any(|e| e.leader.node == me);
         let detail = "running the pre_promote hook".to_string();
         // Other members wait longer for a candidate that reports progress.
         self.report_progress(Progress { what: "pre-promote".to_string(), percent: None, detail });
         while let Err(why) = self.hooks.before_promotion(term, &self.view.state()).await {
             tracing::error!("TAN0663: the pre_promote hook {why}");
+            *self.shared.inbox.hook_failure.lock() = Some(why);
+            if has_failed_before {
+                sleep(HOOK_RETRY_INTERVAL).await;
+            }
             if !alone {
                 self.fence(term).await?;
                 return Err(cancelled_error("the pre_promote hook refused the promotion"));
             }
-            sleep(HOOK_RETRY_INTERVAL).await;
         }
         self.send_event(ControllerEvent::Progress(None));
         Ok(())

@@ -25,6 +25,7 @@ const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct Fitness {
     pub cannot_serve: Option<String>,
     pub sorts_differently: bool,
+    pub cannot_lead: bool,
 }
 
 #[derive(Debug, Default)]
@@ -41,6 +42,8 @@ pub struct Inbox {
     pub(crate) delivery_problems: Mutex<Vec<Problem>>,
     /// Set by a successful `tanist notify`.
     pub(crate) delivery_tested: AtomicBool,
+    /// How the `pre_promote` hook last failed.
+    pub(crate) hook_failure: Mutex<Option<String>>,
     /// Why other agents could not start, and when they said so.
     pub(crate) start_errors: Mutex<BTreeMap<NodeId, (String, Instant)>>,
     /// When this member last saw the cluster accept writes, in Unix milliseconds; 0 if never. It survives a restart.

@@ -2,6 +2,7 @@
 //! its reports.
 
 mod fitness;
+mod ports;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,6 +12,7 @@ use api::diagnostics::{Diagnostics, LIMITS, ServerDiagnostics, ServerSetting};
 use cluster::Problem;
 use cluster::command::Kind;
 use cluster::report::{Checkup, Examination, Report, ServerState};
+use cluster::state::Phase;
 use doctor::growth::VolumeGrowth;
 use doctor::unattended::{self, Confirmation};
 use doctor::{ClusterFacts, HostFacts};
@@ -18,9 +20,11 @@ use failover::forecast::ALIVE_MS;
 use host_config::HostConfig;
 use peers::identity;
 use postgres::{LocalServer, diagnostics};
+use rustix::fs::Access;
 use tokio::task::block_in_place;
 
 use self::fitness::FitnessCheck;
+use self::ports::PortCheck;
 use super::disk_watch::DiskWatch;
 use super::initial_keys::InitialKeys;
 use crate::base::periodic::ROUND;
@@ -42,6 +46,7 @@ pub async fn run(
     let mut own = Diagnostics::default();
     let mut initial_keys = block_in_place(|| InitialKeys::open(&config));
     let mut fitness = FitnessCheck::new(config.name.clone());
+    let mut ports = PortCheck::default();
     loop {
         let awaits_server = config.kind == Kind::Data && own.server.is_none();
         wait_until_due(&shared, if awaits_server { ROUND * 2 } else { INTERVAL }, config.kind, &mut fitness)
@@ -71,7 +76,9 @@ pub async fn run(
             server.databases = fitness.databases_to_reindex();
         }
         let mut checkup = examiner.examine(config.name.as_str(), &own, &shared.snapshot());
+        checkup.problems.extend(block_in_place(|| hook_problem(&config, &shared)));
         let verdict = fitness.conclude(&mut checkup);
+        checkup.closed_ports = ports.run(&config.name, &shared.snapshot()).await;
         checkup.problems.extend(initial_keys.check(&config, &shared.state()).await);
         checkup.problems.extend(block_in_place(|| unusable_environment(&config)));
         checkup.problems.extend(block_in_place(|| unusable_file(&config, &shared)));
@@ -104,6 +111,21 @@ fn unusable_environment(config: &HostConfig) -> Option<Problem> {
     let what = format!("{} cannot use its postgres.environment_file", config.name);
     let advice = "correct the file; 'tanist run --check' on that host shows the error";
     Some(Problem::new("TAN0679", what, advice).on(&config.name).about("file", "environment"))
+}
+
+/// Reports a `pre_promote` hook that cannot be started, or that has failed since there last was a primary.
+fn hook_problem(config: &HostConfig, shared: &SharedSnapshot) -> Option<Problem> {
+    let program = config.hooks.pre_promote.first()?;
+    if shared.state().leadership.phase == Phase::Open {
+        *shared.inbox.hook_failure.lock() = None;
+    }
+    let why = match rustix::fs::access(program.as_str(), Access::EXEC_OK) {
+        Ok(()) => shared.inbox.hook_failure.lock().clone()?,
+        Err(why) => format!("cannot be started: '{program}': {why}"),
+    };
+    let what = format!("{} cannot be promoted, because its pre_promote hook {why}", config.name);
+    let advice = "correct the hook, or remove hooks.pre_promote and run 'systemctl reload tanist'";
+    Some(Problem::new("TAN0663", what, advice).on(&config.name))
 }
 
 /// A revocation or a new certificate has no effect while its file is refused.
@@ -176,6 +198,7 @@ impl Examiner {
             note_replay(&mut checkup, report);
             facts.hosts.insert(node.to_string(), HostFacts { checkup, ..HostFacts::default() });
         }
+        // Before its first report, this member is not among them.
         facts
             .hosts
             .entry(me.into())

@@ -57,6 +57,13 @@ pub(super) fn links(observed: &Observed<'_>, _: &Status) -> Vec<Problem> {
         let advice = "check the network and the firewalls between these hosts, on the port of listen.peers";
         all.push(Problem::new("TAN0798", what, advice).on(receiver));
     }
+    for (from, to) in observed.closed_ports() {
+        let what = format!(
+            "{from} cannot connect to PostgreSQL on {to}, so it could not follow {to} after a failover"
+        );
+        let advice = format!("check the firewalls between these hosts, and postgres.listen on {to}");
+        all.push(Problem::new("TAN0798", what, advice).on(from).about("server", to));
+    }
     all
 }
 

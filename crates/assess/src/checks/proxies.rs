@@ -32,7 +32,11 @@ pub(super) fn failing(observed: &Observed<'_>, status: &Status) -> Vec<Problem> 
     }
     // Every proxy sees the same fault of a server.
     let failures = observed.troubled_proxies.iter().flat_map(|proxy| &proxy.failures);
-    all.extend(failures.unique_by(|failure| &failure.database).map(|failure| client_errors(failure, status)));
+    all.extend(
+        failures
+            .unique_by(|failure| (&failure.database, failure.at_login))
+            .map(|failure| client_errors(failure, status)),
+    );
     all
 }
 
@@ -84,6 +88,11 @@ pub fn outage(proxy: &ProxyStatus) -> Option<Problem> {
     let reach =
         "check the network and pg_hba.conf between that proxy's host and the primary's PostgreSQL port";
     let waited = span(*wait_ms);
+    if let Some(why) = &proxy.full {
+        let what = format!("proxy {name} ({listens}) admits no more clients ({why})");
+        let advice = "look for an application that leaks connections, or raise clients_max and the limit on open files";
+        return Some(Problem::new("TAN0676", what, advice).on(name));
+    }
     let (what, advice) = match &proxy.trouble {
         Some(why) => (format!("cannot connect to the primary ({why})"), reach),
         None if *wait_ms < CLIENT_WAIT_MS_MAX => return None,
@@ -114,7 +123,7 @@ fn client_errors(failure: &PoolFailure, status: &Status) -> Problem {
     let advice = format!(
         "read the PostgreSQL log of {server}; if files are damaged there, switch over to an intact member and re-clone it"
     );
-    Problem::new("TAN0862", what, advice).about("database", database)
+    Problem::new("TAN0862", what, advice).about(kind, database)
 }
 
 fn lockout(proxy: &ProxyStatus) -> Option<Problem> {

@@ -41,6 +41,9 @@ pub struct Checkup {
     /// The version of the C library, if a database sorts with it and PostgreSQL does not record it (13 and 14).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub libc_version: Option<String>,
+    /// On a standby, the other running standbys whose PostgreSQL port it cannot connect to.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub closed_ports: BTreeSet<crate::NodeId>,
 }
 
 /// The result of the checks that need the facts of several members, which one agent collects now and then.

@@ -53,7 +53,7 @@ pub fn handicap(state: &ClusterState, member: &MemberId, server: Option<&ServerR
         handicap += SORTS_DIFFERENTLY;
     }
     // The data files of a former primary can hold changes from beyond the damage.
-    if server.cannot_serve.is_some() || server.wal_damage.is_some() {
+    if server.cannot_serve.is_some() || server.cannot_lead || server.wal_damage.is_some() {
         handicap += CANNOT_SERVE;
     }
     handicap

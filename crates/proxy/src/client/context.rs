@@ -261,8 +261,11 @@ impl ClientContext {
     /// Checks the `clients_max` limit. Set `registered` if the count already includes this client.
     pub fn has_slot(&self, registered: bool) -> Result<(), LoginError> {
         if self.global.clients() - usize::from(registered) >= self.config.clients_max {
+            let why = format!("clients_max is {}", self.config.clients_max);
+            self.pooler.global.failures.lock().had_no_room(&why, Instant::now());
             return Err(LoginError::new("53300", "sorry, too many clients already (max_client_conn)"));
         }
+        self.pooler.global.failures.lock().had_room();
         Ok(())
     }
 }

@@ -39,6 +39,8 @@ pub struct Failures {
     of_servers: BTreeMap<Place, Run>,
     /// The logins that the cluster's rules have refused since they last admitted one.
     refusals: Option<Run>,
+    /// The clients that were turned away at a limit of the proxy, since it last had room for one.
+    overflow: Option<Run>,
     /// The hashes of the clients that the rules have admitted. Refusing any other may well be intended.
     admitted: BTreeSet<u64>,
     hasher: RandomState,
@@ -92,7 +94,19 @@ impl Failures {
         self.admitted.insert(self.hasher.hash_one(client));
     }
 
-    /// One run for each database.
+    pub fn had_no_room(&mut self, why: &str, now: Instant) {
+        self.overflow = Some(Run::after(self.overflow.take(), why, now));
+    }
+
+    pub fn had_room(&mut self) {
+        self.overflow = None;
+    }
+
+    pub fn overflow(&self, now: Instant) -> Option<String> {
+        self.overflow.as_ref().filter(|run| run.is_lasting(now)).map(|run| run.error.clone())
+    }
+
+    /// One run for each database and stage.
     pub fn lasting(&self, now: Instant) -> Vec<PoolFailure> {
         let describe = |(place, run): (&Place, &Run)| {
             let Place { database, user, server, stage } = place.clone();
@@ -100,7 +114,8 @@ impl Failures {
         };
         let mut all: Vec<PoolFailure> =
             self.of_servers.iter().filter(|(_, run)| run.is_lasting(now)).map(describe).collect();
-        all.dedup_by(|next, first| next.database == first.database);
+        all.sort_by(|a, b| (&a.database, a.at_login).cmp(&(&b.database, b.at_login)));
+        all.dedup_by(|next, first| next.database == first.database && next.at_login == first.at_login);
         all.truncate(REPORTED_MAX);
         all
     }
@@ -111,9 +126,15 @@ impl Failures {
     }
 }
 
-/// Whether a failed login with this SQLSTATE is the server's fault. A connection limit is not.
-pub fn is_server_fault(code: &str) -> bool {
-    ["58", "XX", "53", "F0"].iter().any(|class| code.starts_with(class)) && code != "53300"
+/// Whether a failed login with this SQLSTATE is the server's fault. A connection limit counts only if it leaves the
+/// pool without any connection.
+pub fn is_server_fault(code: &str, database: &str, pool_is_empty: bool) -> bool {
+    match code {
+        "53300" => pool_is_empty,
+        // The database does not allow connections, as this one never does.
+        "55000" => database != "template0",
+        _ => ["58", "XX", "53", "F0"].iter().any(|class| code.starts_with(class)),
+    }
 }
 
 #[cfg(test)]

@@ -95,9 +95,10 @@ pub(super) async fn open_with(
     let opening = async {
         let login = relayed::log_in(request, &address, more).await;
         let place = place(&slot.pool, &address, Stage::Login);
+        let is_empty = slot.pool.counts().0 <= slot.pool.opening.get();
         match &login {
             Ok(_) => ctx.global.failures.lock().succeeded(&place),
-            Err(ConnectError { code, message, .. }) if is_server_fault(code) => {
+            Err(ConnectError { code, message, .. }) if is_server_fault(code, &place.database, is_empty) => {
                 ctx.global.failures.lock().failed(place, &format!("{code}: {message}"), Instant::now());
             }
             Err(_) => {}

@@ -122,6 +122,7 @@ async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {
     {
         let (failures, now) = (reactor.pooler.global.failures.lock(), Instant::now());
         (all.failures, all.locked_out) = (failures.lasting(now), failures.lockout(all.clients, now));
+        all.full = failures.overflow(now);
     }
     all.lacks_tls = config.tls.is_none() && !all.listens.is_empty();
     all.stopping = Some(reactor.lifecycle.is_stopping.get());

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use api::diagnostics::{Collation, DatabaseDiagnostics};
-use cluster::NodeId;
 use cluster::command::Kind;
 use cluster::report::{Checkup, Report, ServerState};
 use cluster::state::Phase;
+use cluster::{NodeId, Problem};
 use failover::forecast::ALIVE_MS;
 use postgres::LocalServer;
 use postgres::collations::ChangedCollation;
@@ -25,6 +25,10 @@ const LIBRARIES_LAG_MS_MAX: u64 = 60_000;
 /// No database is checked for this long after a change of primary has begun. One that lasts longer may be waiting
 /// for a repair, which the check must notice.
 const ELECTION_PAUSE: Duration = Duration::from_secs(10);
+
+/// The problems with which a member can serve reads, but not writes: a failing `pre_promote` hook, and
+/// `default_transaction_read_only`.
+const BAD_FOR_A_PRIMARY: &[&str] = &["TAN0663", "TAN0781"];
 
 pub(super) struct FitnessCheck {
     me: NodeId,
@@ -161,7 +165,9 @@ impl FitnessCheck {
             sorts_differently && checkup.mismatched_versions.is_subset(&self.observed.primary_versions);
         // Names of databases are untrusted, and this text reaches terminals.
         let cannot_serve = cannot_serve.map(|why| why.replace(char::is_control, "\u{fffd}"));
-        Fitness { cannot_serve, sorts_differently }
+        let is_bad =
+            |found: &Problem| found.subject == self.me.as_str() && BAD_FOR_A_PRIMARY.contains(&&*found.code);
+        Fitness { cannot_serve, sorts_differently, cannot_lead: checkup.problems.iter().any(is_bad) }
     }
 
     fn is_paused(&self) -> bool {
