@@ -214,6 +214,8 @@ def measure(installation: Installation, chosen: list[Layout]) -> None:
 
 
 def report(chosen: list[Layout]) -> int:
+    by_name = {layout.name: layout for layout in chosen}
+    by_name["HAProxy, health checks only"].target = 1.3 * statistics.median(by_name["DNS"].waits)
     print(f"Machine: {machine.machine()}. Runs: {len(chosen[0].waits)}.\n")
     print("| Layout | Longest wait, median | Maximum | Client errors |\n|---|--:|--:|--:|")
     missed = [layout for layout in chosen if layout.target and statistics.median(layout.waits) > layout.target]

@@ -6,5 +6,6 @@ mod initial_keys;
 pub(crate) mod overrides;
 pub(crate) mod primary_probe;
 pub mod probes;
+pub(crate) mod routers;
 pub(crate) mod stamp;
 pub(crate) mod store_watch;

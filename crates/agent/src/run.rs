@@ -339,6 +339,8 @@ impl Agent {
             report.checkup.clone_from(&self.context.shared.inbox.checkup.lock());
             report.notified.clone_from(&self.context.shared.inbox.notified.lock());
             report.outage.clone_from(&self.context.shared.inbox.outage.lock());
+            report.virtual_ips.clone_from(&self.context.shared.inbox.virtual_ips.lock());
+            report.silent_routers.clone_from(&self.context.shared.inbox.silent_routers.lock());
             report.store_error.clone_from(&self.store_watch.error);
             report.jobs = self.context.shared.inbox.jobs.report(&self.context.shared.state());
             report.cpu_limited = self.context.shared.inbox.cpu_limited.load(Ordering::Relaxed);

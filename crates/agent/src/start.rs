@@ -39,7 +39,7 @@ use crate::membership::follow::follow_members;
 use crate::membership::startup::{leave_cluster, open_or_join};
 use crate::membership::{admit, bootstrap, first_commit, removal};
 use crate::monitor::disk_watch::DiskWatch;
-use crate::monitor::{checkup, overrides, primary_probe, probes, stamp};
+use crate::monitor::{checkup, overrides, primary_probe, probes, routers, stamp};
 use crate::rotations::coordinator;
 use crate::run::{Agent, Channels};
 use crate::security::certificates::{CertificateManager, ROTATION_LIMIT};
@@ -249,6 +249,7 @@ fn spawn_membership_tasks(context: &AgentContext) {
     runtime.spawn(removal::watch_membership(config.clone(), peers.clone(), store.clone(), shared.clone()));
     tokio::spawn(follow_members(store.clone(), peers.clone(), local.clone(), config.clone()));
     tokio::spawn(proxy_errors::share(config.name.clone(), peers.clone(), shared.clone()));
+    runtime.spawn(routers::watch(config.name.clone(), config.virtual_ips(), store.clone(), shared.clone()));
     tokio::spawn(incidents::record(config.name.clone(), store.clone(), shared.clone()));
     runtime.spawn(history_log::run(store.clone()));
     runtime.spawn(notifications::run(Arc::new(config.clone()), shared.clone()));

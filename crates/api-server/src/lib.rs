@@ -22,12 +22,14 @@ mod v1;
 use std::sync::Arc;
 use std::time::Instant;
 
+use api::readable::Staleness;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
 use axum::routing::get;
 use guard::client::Client as Guard;
 use host_config::HostConfig;
+use os::sync::Mutex;
 use peers::{Admission, Peers};
 use store::Store;
 use tokio::net::TcpListener;
@@ -58,6 +60,8 @@ pub(crate) struct ApiState {
     pub stats: Arc<StatsCollector>,
     pub dispatcher: Dispatcher,
     pub began: Instant,
+    /// When a health check last found this standby streaming.
+    pub staleness: Arc<Mutex<Staleness<Instant>>>,
     pub credentials: Arc<ApiCredentials>,
 }
 
@@ -81,6 +85,7 @@ pub async fn serve(dispatcher: Dispatcher) -> Result<(), StartError> {
         began: Instant::now(),
         credentials: ApiCredentials::load(peers.identity().clone(), config.api.clone()),
         config: Arc::new(config.clone()),
+        staleness: Arc::default(),
         drill: Arc::default(),
         subscribers: Arc::default(),
         shared: shared.clone(),

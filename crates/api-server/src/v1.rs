@@ -18,6 +18,7 @@ mod operation_list;
 pub(crate) mod operations;
 pub(crate) mod rds;
 mod restore;
+mod routers;
 mod secrets;
 mod session;
 pub(crate) mod settings;
@@ -42,8 +43,8 @@ use axum::routing::{MethodFilter, MethodRouter, on};
 use self::{
     backups::*, bundle::*, certificates::*, clients::*, diagnostics::*, drill::*, events::*, join_tokens::*,
     members::*, new_store::*, notifications::*, operation_list::*, operations::*, rds::*, restore::*,
-    secrets::*, session::*, settings::*, site::*, stats::*, status::*, switchover::*, tags::*, tokens::*,
-    upgrade::*,
+    routers::*, secrets::*, session::*, settings::*, site::*, stats::*, status::*, switchover::*, tags::*,
+    tokens::*, upgrade::*,
 };
 use super::ApiState;
 use super::reply::{HttpResult, Reply, Request};

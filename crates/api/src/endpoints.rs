@@ -298,6 +298,8 @@ endpoints! {
     search_clients: POST "/v1/clients/search" (ClientFilter) -> ClientList { access: Operator, over_rds: true, waits: false, is_slow: true };
     /// Disconnects those clients and sessions. At least one field of the filter is required.
     disconnect_clients: POST "/v1/clients/disconnect" (ClientFilter) -> ClientList { access: Operator, over_rds: true, waits: false, is_slow: true };
+    /// Forgets the routers of a `tanist steer` that was stopped for good.
+    forget_routers: DELETE "/v1/routers/{name}" [name] -> CommandOutcome { access: Operator, over_rds: true };
     /// Returns the named API tokens.
     list_tokens: GET "/v1/tokens" -> Vec<TokenSummary>;
     /// Creates a named API token.

@@ -11,7 +11,7 @@ use documents::status::{AcceptedProblem, Status};
 use failover::forecast::{ClusterSnapshot, obstacles};
 
 use crate::observed::Observed;
-use crate::{backups, leftovers, margin, rds, standby};
+use crate::{backups, leftovers, margin, rds, routers, standby};
 
 pub(crate) use cluster_wide::{blocked_commits, no_majority, reduced_durability};
 pub use proxies::{is_troubled as is_proxy_troubled, outage as proxy_outage};
@@ -28,6 +28,7 @@ const CHECKS: &[Check] = &[
     |observed, status| if status.writable { Vec::new() } else { copies(observed) },
     cluster_wide::not_writable,
     proxies::failing,
+    routers::problems,
     cluster_wide::durability,
     members::absent,
     members::restarting,

@@ -19,6 +19,7 @@ mod operations;
 mod rds;
 mod readiness;
 mod restarts;
+mod routers;
 mod standby;
 mod term;
 mod unchecked_rewind;
@@ -35,6 +36,7 @@ pub use lost_proxies::LostProxies;
 pub use observed::Observed;
 pub use operations::running_operations;
 pub use restarts::Restarts;
+pub use routers::RouterWatch;
 pub use term::why;
 pub use unchecked_rewind::unchecked_rewind;
 
@@ -74,6 +76,7 @@ fn describe(observed: &Observed<'_>) -> Status {
         waiting: observed.waiting.map(String::from),
         members: present.map(|(node, m)| member::describe(observed, node, m)).collect(),
         proxies: observed.proxies.to_vec(),
+        routers: observed.routers.to_vec(),
         restarts: state.restarts().into_iter().map(ToString::to_string).collect(),
         operations: running_operations(state, observed.reports),
         plans: planned(state),

@@ -33,6 +33,7 @@ pub struct Observed<'a> {
     pub proxies_max: usize,
     /// The proxies that any agent has found to fail their clients.
     pub troubled_proxies: &'a [ProxyStatus],
+    pub routers: &'a [documents::routers::RouterStatus],
     /// Why the agents of these members could not start.
     pub start_errors: &'a BTreeMap<NodeId, String>,
     /// Unix milliseconds.
@@ -59,6 +60,7 @@ impl<'a> Observed<'a> {
             proxies: &[],
             proxies_max: usize::MAX,
             troubled_proxies: &[],
+            routers: &[],
             start_errors: &NO_ERRORS,
             now_ms: 0,
         }

@@ -16,6 +16,7 @@ mod operations;
 mod operator;
 mod plans;
 mod rds;
+mod routers;
 mod standby_cluster;
 mod sync_rule;
 mod tokens;
@@ -63,6 +64,10 @@ impl ClusterState {
     fn change(&mut self, c: &Command) -> Result<(), CommandRefusal> {
         standby_cluster::admit(self, &c.change)?;
         cutover::admit(self, &c.change)?;
+        self.admitted_change(c)
+    }
+
+    fn admitted_change(&mut self, c: &Command) -> Result<(), CommandRefusal> {
         match &c.change {
             Change::Claim { cluster, settings, members, store, adopts, rds } => {
                 members::claim(self, c, cluster, settings, members, *store)?;
@@ -115,6 +120,8 @@ impl ClusterState {
             Change::RunScheduledTask { id, change } => plans::carry_out(self, c, *id, change),
             Change::CreateToken { name, token } => tokens::create(self, c, name, token),
             Change::RevokeToken { name } => tokens::revoke(self, c, name),
+            Change::AddRouter { name, kind } => routers::add(self, name, kind),
+            Change::ForgetRouters { name } => routers::forget(self, name),
             Change::ClientsDisconnected { filter, count } => self.note_disconnection(c, filter, *count),
             Change::Requested { requester, change } => self.requested(c, requester, change),
             Change::Invite { node, ticket } => invitation::invite(self, c, node, ticket),

@@ -175,6 +175,15 @@ pub enum Change {
     RevokeToken {
         name: String,
     },
+    /// Remembers a router, so that it is missed when its `tanist steer` stops.
+    AddRouter {
+        name: String,
+        kind: String,
+    },
+    /// Forgets all routers of one `tanist steer`.
+    ForgetRouters {
+        name: String,
+    },
     /// Records that an operator has disconnected the clients that `filter` describes.
     ClientsDisconnected {
         filter: String,
@@ -299,6 +308,7 @@ impl Change {
             }
             Self::Requested { change, .. } => change.level().max(TOKEN_LEVEL),
             Self::Record(_) => INCIDENT_LEVEL,
+            Self::AddRouter { .. } | Self::ForgetRouters { .. } => crate::policy::ROUTER_LEVEL,
             Self::Switchover { grace_ms: Some(_), .. } => crate::policy::SESSION_LEVEL,
             Self::Standby(
                 StandbyChange::Begin { .. }

@@ -149,6 +149,10 @@ pub const SESSION_LEVEL: u32 = 5;
 pub const WARMING_LEVEL: u32 = 5;
 /// The compatibility level of `accepted_problems`, and of the examination of other members.
 pub const ACCEPTANCE_LEVEL: u32 = 7;
+/// The compatibility level from which routers are remembered.
+pub const ROUTER_LEVEL: u32 = 7;
+/// The most `tanist steer` processes that are remembered.
+pub const ROUTER_HOSTS_MAX: usize = 256;
 pub const GRACE_DEFAULT_MS: u64 = 1_000;
 
 /// Checks the grace period of a switchover, which must end before the proxy's default hold timeout.
@@ -237,6 +241,12 @@ impl Settings {
     /// The parameters that follow from `sizing` and that `parameters` does not override.
     pub fn sized_parameters(&self) -> impl Iterator<Item = (String, String)> {
         self.sizing().parameters().filter(|(name, _)| !self.parameters.contains_key(name))
+    }
+
+    /// The proxy setting `pool.lag_ms_max`, if it is set.
+    #[must_use]
+    pub fn lag_ms_max(&self) -> Option<u64> {
+        self.proxy.get("pool.lag_ms_max")?.replace('_', "").parse().ok()
     }
 
     /// The cluster-wide parameters, followed by those of each member.

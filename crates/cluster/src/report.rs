@@ -122,6 +122,12 @@ pub struct Report {
     /// The outage that the sender sees, or has just seen end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage: Option<Box<Outage>>,
+    /// The virtual IPs in the sender's configuration, and whether its host has each at the moment.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub virtual_ips: BTreeMap<String, bool>,
+    /// The names in `ClusterState::routers` that do not report to the sender.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub silent_routers: Vec<String>,
 }
 
 impl Report {
@@ -191,6 +197,8 @@ impl Report {
             address: None,
             store_error: None,
             outage: None,
+            virtual_ips: BTreeMap::new(),
+            silent_routers: Vec::new(),
             abbreviation: None,
         }
     }

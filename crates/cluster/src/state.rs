@@ -120,6 +120,9 @@ pub struct ClusterState {
     /// The named API tokens.
     #[cfg_attr(not(feature = "positional"), serde(skip_serializing_if = "BTreeMap::is_empty"))]
     pub tokens: BTreeMap<String, ApiToken>,
+    /// For each `tanist steer` that has reported, the kinds of routers that it updates.
+    #[cfg_attr(not(feature = "positional"), serde(skip_serializing_if = "BTreeMap::is_empty"))]
+    pub routers: BTreeMap<String, alloc::collections::BTreeSet<String>>,
     /// The last events, oldest first.
     pub history: VecDeque<HistoryEvent>,
 }
@@ -256,6 +259,12 @@ impl ClusterState {
     #[must_use]
     pub fn is_led_by(&self, node: &NodeId) -> bool {
         self.leadership.leader.as_ref().is_some_and(|l| l.node == *node)
+    }
+
+    /// Whether a primary is being replaced. A standby cluster has none to begin with.
+    #[must_use]
+    pub fn is_electing(&self) -> bool {
+        self.leadership.phase != Phase::Open && self.standby().is_none()
     }
 
     /// The election of the current term, once there is one.

@@ -10,6 +10,7 @@ pub mod failover_readiness;
 pub mod history;
 pub mod operations;
 pub mod proxies;
+pub mod routers;
 pub mod status;
 pub mod units;
 

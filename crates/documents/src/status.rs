@@ -76,6 +76,9 @@ pub struct Status {
     /// The members' own proxies that are connected to this agent; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub member_proxies: Vec<MemberProxy>,
+    /// The virtual IPs, and the routers that `tanist steer` updates; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routers: Vec<crate::routers::RouterStatus>,
     /// Members that a rolling restart has yet to restart, in order.
     #[serde(default)]
     pub restarts: Vec<String>,

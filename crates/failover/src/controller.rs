@@ -269,6 +269,8 @@ impl Controller {
             address: None,
             store_error: None,
             outage: None,
+            virtual_ips: Default::default(),
+            silent_routers: Default::default(),
             abbreviation: None,
         }
     }

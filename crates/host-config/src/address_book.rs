@@ -26,6 +26,11 @@ pub fn of(state: &ClusterState, me: &NodeId) -> AddressBook {
 
 impl HostConfig {
     #[must_use]
+    pub fn virtual_ips(&self) -> Vec<std::net::IpAddr> {
+        self.virtual_ip.iter().flat_map(|section| &section.addresses).map(|net| net.0.addr()).collect()
+    }
+
+    #[must_use]
     pub fn address_book_file(&self) -> PathBuf {
         self.tls.key.with_file_name(FILE)
     }

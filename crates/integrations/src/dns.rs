@@ -5,6 +5,7 @@
 mod answer;
 mod hosts;
 mod server;
+mod udp;
 mod update;
 mod zone;
 
@@ -18,6 +19,7 @@ use tokio::sync::watch;
 
 use crate::IntegrationHandle;
 
+pub use hosts::is_routable;
 pub use server::{BindError, DnsSockets};
 pub use update::{DnsUpdate, TsigKey, update};
 use zone::{ResolvedHosts, Zone};
@@ -109,15 +111,17 @@ impl Dns {
 pub async fn serve(dns: Dns, sockets: DnsSockets, mut handle: IntegrationHandle) {
     let (tell, zone) = watch::channel(Zone::of(&dns, &handle.topology.borrow(), &BTreeMap::new(), 0));
     let answering = server::answer_all(sockets, zone);
-    let book = hosts::spawn_resolver(handle.topology.clone());
+    let book =
+        hosts::spawn_resolver(handle.topology.clone(), dns.listen.iter().map(|at| at.0.ip()).collect());
     let (mut hosts, mut serial) = (book.subscribe(), 0);
     loop {
         let topology = handle.latest_without_draining();
         let now = Zone::of(&dns, &topology, &hosts.borrow_and_update(), serial);
+        handle.report(now.observation(&topology));
         if *tell.borrow() != now {
             serial = unix_s().max(serial.wrapping_add(1));
             let leader = topology.leader.as_ref().map_or("none", |(name, _)| name);
-            tracing::info!(zone = %dns.zone.0, %leader, heard = topology.is_agent_reachable, "updated the DNS zone");
+            tracing::info!(zone = %dns.zone.0, %leader, heard = topology.is_informed, "updated the DNS zone");
             tell.send_replace(Zone::of(&dns, &topology, &hosts.borrow(), serial));
         }
         tokio::select! {

@@ -2,7 +2,9 @@
 
 mod runtime;
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::net::IpAddr;
 
 use crate::{Address, Server};
 
@@ -23,10 +25,29 @@ pub enum HealthCheck {
 pub struct Listeners {
     pub write: Address,
     pub read: Address,
-    /// The Runtime API socket. If set, the output includes a `global` section and is a complete
-    /// configuration.
+    /// The Runtime API socket. If set, the output is a complete configuration.
     pub socket: Option<String>,
 }
+
+/// What the configuration takes from the cluster's settings and from the exporting host.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Conditions {
+    pub failure_detection_ms: u64,
+    /// The limit on a standby's lag, for checks that cannot ask an agent.
+    pub lag_ms_max: u64,
+    /// HAProxy's own resolver can find the members' names. It knows neither `/etc/hosts` nor search domains.
+    pub are_names_in_dns: bool,
+    /// The present addresses of the members' names, for a start at which they cannot be resolved.
+    pub addresses: BTreeMap<String, IpAddr>,
+}
+
+/// The interval of the primary's checks, which also limits their time to connect. Three failures then take about
+/// two seconds.
+const CHECK_INTERVAL_MS_MIN: u64 = 400;
+const CHECK_INTERVAL_MS_MAX: u64 = 1000;
+/// Ends a connection whose data has been ignored for this long. Nothing else does after a reload, because the former
+/// process runs no checks. A server does not inherit it from `default-server`.
+const USER_TIMEOUT: &str = "tcp-ut 20s";
 
 /// Validates a section or server name. HAProxy has no way to quote other characters.
 pub fn check_name(name: &str) -> Result<(), String> {
@@ -48,85 +69,188 @@ fn socket_argument(path: &str) -> Result<String, String> {
     Ok(if is_plain { path.to_string() } else { format!("'{}'", path.replace('\'', r"'\''")) })
 }
 
-/// Renders two self-contained `listen` sections. Fails if a name or path cannot be written in HAProxy's
+/// Renders two `listen` sections, with the others that they need. Fails if a name or path cannot be written in HAProxy's
 /// syntax.
 pub fn config(
     cluster: &str,
     servers: &[Server],
     check: &HealthCheck,
     listeners: &Listeners,
+    conditions: &Conditions,
 ) -> Result<String, String> {
     check_name(cluster)?;
     servers.iter().try_for_each(|server| check_name(&server.name))?;
-    // The `haproxy.section` setting of `tanist steer` refers to this name.
-    let write = format!("{cluster}_write");
     let mut out = format!(
         "# Cluster {cluster}: read-write clients connect to {}, read-only clients to {}.\n",
         listeners.write, listeners.read
     );
-    out += "# Export this configuration again after adding or removing a member.\n";
+    out += "# Export this configuration again after adding, moving or removing a member.\n";
     if let HealthCheck::Login(role) = check {
         let _ = writeln!(
             out,
             "# The health check logs in as an unprivileged role. Create it once:  CREATE ROLE {role} LOGIN CONNECTION LIMIT 20;\n# Allow it from HAProxy's address only, with 'tanist settings edit':  hba = [\"host postgres {role} ADDRESS/32 trust\"]"
         );
     }
+    out += "global\n    set-var proc.tanist_start date(0,ms)\n";
     if let Some(socket) = &listeners.socket {
-        let socket = socket_argument(socket)?;
-        let _ = write!(out, "global\n    stats socket {socket} mode 660 level admin\n");
+        let _ = writeln!(out, "    stats socket {} mode 660 level admin", socket_argument(socket)?);
     }
-    for (section, address) in [(&write, &listeners.write), (&format!("{cluster}_read"), &listeners.read)] {
-        let reads = section != &write;
-        let _ = write!(
+    if conditions.are_names_in_dns {
+        let _ = writeln!(
             out,
-            "\nlisten {section}\n    bind {address}\n    mode tcp\n    balance {}\n",
-            if reads { "leastconn" } else { "first" }
+            "\n# The members' names must be in DNS. While it fails, their last addresses stay in use."
         );
-        // PostgreSQL sessions may idle forever, so use HAProxy's maximum of 24 days. Keepalives detect dead
-        // clients.
+        let _ = writeln!(out, "resolvers {cluster}_dns\n    parse-resolv-conf\n    timeout resolve 5s");
+        for outcome in ["nx", "other", "refused", "timeout"] {
+            let _ = writeln!(out, "    hold {outcome} 24d");
+        }
+    }
+    let export = Export { cluster, servers, check, conditions };
+    out += &export.section(Purpose::Write, &listeners.write);
+    out += &export.section(Purpose::Read, &listeners.read);
+    Ok(out)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Write,
+    Read,
+}
+
+struct Export<'a> {
+    cluster: &'a str,
+    servers: &'a [Server],
+    check: &'a HealthCheck,
+    conditions: &'a Conditions,
+}
+
+/// PostgreSQL sessions may idle forever, so the timeouts are HAProxy's maximum. The keepalives are those of a
+/// Tanist server.
+const CONNECTIONS: &str = "    timeout connect 2s
+    timeout client 24d
+    timeout server 24d
+    timeout check 1s
+    option clitcpka
+    clitcpka-idle 10s
+    clitcpka-intvl 1s
+    clitcpka-cnt 9
+    option srvtcpka
+    srvtcpka-idle 10s
+    srvtcpka-intvl 1s
+    srvtcpka-cnt 9
+    option redispatch
+    retries 3
+";
+
+impl Export<'_> {
+    fn section(&self, purpose: Purpose, bind: &Address) -> String {
+        // The `haproxy.section` setting of `tanist steer` refers to this name.
+        let write = format!("{}_write", self.cluster);
+        let write_interval_ms =
+            (self.conditions.failure_detection_ms / 2).clamp(CHECK_INTERVAL_MS_MIN, CHECK_INTERVAL_MS_MAX);
+        let (name, balance, interval_ms) = match purpose {
+            Purpose::Write => (write.clone(), "first", write_interval_ms),
+            Purpose::Read => (format!("{}_read", self.cluster), "leastconn", CHECK_INTERVAL_MS_MAX),
+        };
+        // A writer's locks must not outlast it, but a reader may take its time over a result.
+        let bind =
+            if purpose == Purpose::Write { format!("{bind} {USER_TIMEOUT}") } else { bind.to_string() };
+        let mut out =
+            format!("\nlisten {name}\n    bind {bind}\n    mode tcp\n    balance {balance}\n{CONNECTIONS}");
         out +=
-            "    timeout connect 2s\n    timeout client 24d\n    timeout server 24d\n    timeout check 1s\n";
-        out += "    option clitcpka\n    option srvtcpka\n    option redispatch\n    retries 3\n";
-        out += &check_directives(check, reads);
-        // The checks tolerate an agent restart of half a second without closing sessions, and detect a new
-        // primary within 500 ms.
-        out += "    default-server inter 1s fastinter 300ms downinter 500ms fall 3 rise 1 on-marked-down shutdown-sessions init-addr last,libc,none\n";
-        for server in servers {
-            let port = match (&server.api, check) {
+            "    # A server counts as up until it fails a check, so clients wait while that is in doubt.\n";
+        out += "    tcp-request inspect-delay 600ms\n";
+        out += "    acl is_checked date(0,ms),sub(proc.tanist_start) -m int 600: :-1\n";
+        if purpose == Purpose::Write {
+            let _ = writeln!(out, "    acl is_unique nbsrv({write}) le 1");
+            out += "    tcp-request content accept if is_checked is_unique\n";
+            out += "    tcp-request content reject if WAIT_END !is_unique\n";
+        } else {
+            out += "    tcp-request content accept if is_checked || WAIT_END\n";
+        }
+        out += &self.check_directives(purpose);
+        let _ = writeln!(out, "    default-server {} init-addr last,libc,none", server_options(interval_ms));
+        for server in self.servers {
+            let port = match (&server.api, self.check) {
                 (Some(api), HealthCheck::Http) if api.host == server.postgres.host => {
                     format!(" port {}", api.port)
                 }
                 (Some(api), HealthCheck::Http) => format!(" addr {} port {}", api.host, api.port),
                 _ => String::new(),
             };
-            let _ = writeln!(out, "    server {} {} check{port}", server.name, server.postgres);
+            let _ = writeln!(
+                out,
+                "    server {} {} check{port} {USER_TIMEOUT}{}",
+                server.name,
+                server.postgres,
+                self.resolution(server)
+            );
         }
-        if reads {
+        if purpose == Purpose::Read {
             out += "    # Read-only clients use the primary while no standby is available.\n";
-            for server in servers {
-                let (name, at) = (&server.name, &server.postgres);
-                let _ = writeln!(out, "    server {name}_leader {at} backup track {write}/{name}");
+            for server in self.servers {
+                let Server { name, postgres, .. } = server;
+                let resolution = self.resolution(server);
+                let _ = writeln!(
+                    out,
+                    "    server {name}_leader {postgres} backup track {write}/{name} {USER_TIMEOUT}{resolution}"
+                );
             }
         }
+        out
     }
-    Ok(out)
+
+    /// The options with which HAProxy finds a server whose name it could not resolve at its start.
+    fn resolution(&self, server: &Server) -> String {
+        let host = &server.postgres.host;
+        let address = self.conditions.addresses.get(host);
+        let mut options = address.map_or(String::new(), |ip| format!(" init-addr last,libc,{ip}"));
+        if self.conditions.are_names_in_dns && host.parse::<IpAddr>().is_err() {
+            let family = if address.is_some_and(IpAddr::is_ipv6) { "ipv6" } else { "ipv4" };
+            let _ = write!(
+                options,
+                " resolvers {}_dns resolve-prefer {family} resolve-opts allow-dup-ip",
+                self.cluster
+            );
+        }
+        options
+    }
+
+    fn check_directives(&self, purpose: Purpose) -> String {
+        let HealthCheck::Login(role) = self.check else {
+            let path = if purpose == Purpose::Read { "/replica?readable=true" } else { "/primary" };
+            return format!("    option httpchk OPTIONS {path}\n    http-check expect status 200\n");
+        };
+        let mut out = "    option tcp-check\n    tcp-check connect\n".to_string();
+        let mut exchange = |request: &[u8], reply: &[u8]| {
+            let _ = writeln!(out, "    tcp-check send-binary {}", hex::encode(request));
+            let _ = writeln!(out, "    tcp-check expect binary {}", hex::encode(reply));
+        };
+        if purpose == Purpose::Write {
+            exchange(&startup(role), b"in_hot_standby\0off\0");
+        } else {
+            exchange(&startup(role), b"in_hot_standby\0on\0");
+            exchange(&freshness_query(self.conditions.lag_ms_max), b"SELECT 1\0");
+        }
+        out + "    tcp-check send-binary 5800000004\n"
+    }
 }
 
-fn check_directives(check: &HealthCheck, reads: bool) -> String {
-    match check {
-        HealthCheck::Http => {
-            let path = if reads { "/replica" } else { "/primary" };
-            format!("    option httpchk OPTIONS {path}\n    http-check expect status 200\n")
-        }
-        HealthCheck::Login(role) => {
-            let wanted: &[u8] = if reads { b"in_hot_standby\0on\0" } else { b"in_hot_standby\0off\0" };
-            format!(
-                "    option tcp-check\n    tcp-check connect\n    tcp-check send-binary {}\n    tcp-check expect binary {}\n    tcp-check send-binary 5800000004\n",
-                hex::encode(startup(role)),
-                hex::encode(wanted)
-            )
-        }
-    }
+/// The checks tolerate an agent restart of half a second without closing sessions.
+fn server_options(interval_ms: u64) -> String {
+    format!(
+        "inter {interval_ms}ms fastinter 300ms downinter 300ms fall 3 rise 1 on-marked-down shutdown-sessions"
+    )
+}
+
+/// Encodes a query that returns a row if the standby is as current as the agents would require.
+fn freshness_query(lag_ms_max: u64) -> Vec<u8> {
+    let sql = format!(
+        "SELECT WHERE now() - pg_last_xact_replay_timestamp() <= '{lag_ms_max} ms' OR \
+         (pg_last_wal_receive_lsn() <= pg_last_wal_replay_lsn() AND EXISTS (TABLE pg_stat_wal_receiver))\0"
+    );
+    let length = u32::try_from(sql.len() + 4).unwrap_or(u32::MAX);
+    [b"Q", length.to_be_bytes().as_slice(), sql.as_bytes()].concat()
 }
 
 /// Encodes a StartupMessage; see "Message Formats" in the PostgreSQL manual.
@@ -155,6 +279,7 @@ mod tests {
                 &[],
                 &HealthCheck::Http,
                 &Listeners { write: at.clone(), read: at, socket: Some(socket.into()) },
+                &Conditions::default(),
             )
         };
         assert!(export("shop", "/run/it's #1").unwrap().contains(r"socket '/run/it'\''s #1' mode"));

@@ -4,7 +4,7 @@
 //! checks, and PgBouncer is paused only for a limited time.
 //!
 //! [`haproxy`], [`pgbouncer`] and [`libpq`] write configuration for a list of [`Server`]s. At run time the
-//! first two and [`dns`] are given each new [`Topology`] and report whether they have applied it.
+//! first two and [`dns`] are given each new [`Topology`] and report an [`Observation`] of their router.
 
 pub mod dns;
 pub mod haproxy;
@@ -17,4 +17,7 @@ mod steer;
 pub mod text;
 
 pub use server::{Address, Server};
-pub use steer::{DrainedTerms, IntegrationHandle, MemberEndpoint, Topology, all_drained};
+pub use steer::{
+    DrainedTerms, IntegrationHandle, MemberEndpoint, Observation, Observations, Reports, Topology,
+    all_drained,
+};

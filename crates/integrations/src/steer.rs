@@ -1,10 +1,14 @@
-//! The topology that each integration receives, and its report that transactions have drained.
+//! The topology that each integration receives, and its reports: where it routes, and that transactions have drained.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
 use crate::Address;
+
+/// A failure is logged once it has lasted this long, so that the restart of a router is not.
+const LOG_DELAY: Duration = Duration::from_secs(2);
 
 /// The primary and the data members, as currently known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -15,9 +19,9 @@ pub struct Topology {
     pub leader: Option<(String, Address)>,
     /// A switchover is waiting for the primary's transactions to finish.
     pub is_switching_over: bool,
-    /// Whether any agent was recently reachable. If not, an empty `leader` does not prove that there is no
-    /// primary.
-    pub is_agent_reachable: bool,
+    /// Whether an agent that would learn of an election is reachable. If not, `leader` is empty, which does not
+    /// prove that there is no primary.
+    pub is_informed: bool,
     /// All data members; empty until an agent has been reached.
     pub servers: Vec<MemberEndpoint>,
 }
@@ -27,7 +31,7 @@ pub struct Topology {
 pub struct MemberEndpoint {
     pub name: String,
     pub postgres: Address,
-    /// Whether this is a streaming standby that may serve reads.
+    /// Whether this is a standby that may serve reads.
     pub readable: bool,
 }
 
@@ -48,32 +52,58 @@ pub fn all_drained(drained: &DrainedTerms) -> Option<u64> {
     first.filter(|_| drained.values().all(|term| *term == first))
 }
 
-/// One integration's channels for receiving the topology and reporting that it has drained.
+/// Where a router sends writers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Observation {
+    /// The name of a member, or a description of other servers.
+    PointsAt(String),
+    Nowhere,
+    /// The router could not be examined or updated. The message begins with its error code.
+    Failed(String),
+}
+
+/// The latest observation of each integration.
+pub type Observations = BTreeMap<&'static str, Observation>;
+
+/// The channels on which all integrations report.
+#[derive(Clone, Debug, Default)]
+pub struct Reports {
+    pub drained: watch::Sender<DrainedTerms>,
+    pub observations: watch::Sender<Observations>,
+}
+
+/// One integration's channels.
 #[derive(Clone, Debug)]
 pub struct IntegrationHandle {
     name: &'static str,
-    drained: watch::Sender<DrainedTerms>,
+    reports: Reports,
+    /// When the current run of failures began, and the last one that was logged.
+    failure: Option<(Instant, String)>,
     pub(crate) topology: watch::Receiver<Topology>,
 }
 
 impl IntegrationHandle {
-    /// Creates the channel on which all integrations report.
+    /// Creates the handle of the integration `name`, and reports that transactions may still be running through it.
     #[must_use]
-    pub fn drain_reports() -> watch::Sender<DrainedTerms> {
-        watch::Sender::new(DrainedTerms::new())
+    pub fn new(name: &'static str, topology: watch::Receiver<Topology>, reports: &Reports) -> Self {
+        let mut handle = Self { name, reports: reports.clone(), failure: None, topology };
+        handle.report_drained(None);
+        handle.report(Observation::Nowhere);
+        handle
     }
 
-    /// Creates the handle of the integration `name`, and records in `drain_reports` that transactions may
-    /// still be running through it.
-    #[must_use]
-    pub fn new(
-        name: &'static str,
-        topology: watch::Receiver<Topology>,
-        drain_reports: &watch::Sender<DrainedTerms>,
-    ) -> Self {
-        let handle = Self { name, drained: drain_reports.clone(), topology };
-        handle.report_drained(None);
-        handle
+    pub(crate) fn report(&mut self, observation: Observation) {
+        if let Observation::Failed(why) = &observation {
+            let (since, logged) = self.failure.get_or_insert_with(|| (Instant::now(), String::new()));
+            if since.elapsed() >= LOG_DELAY && logged != why {
+                tracing::warn!("{why}; retrying");
+                logged.clone_from(why);
+            }
+        } else {
+            self.failure = None;
+        }
+        let all = &self.reports.observations;
+        all.send_if_modified(|all| all.insert(self.name, observation.clone()) != Some(observation));
     }
 
     /// Returns the latest topology and immediately reports any switchover as drained. Used by integrations
@@ -86,7 +116,7 @@ impl IntegrationHandle {
 
     /// Reports that no transaction runs through this integration in `term`. `None` withdraws the report.
     pub(crate) fn report_drained(&self, term: Option<u64>) {
-        self.drained.send_if_modified(|all| all.insert(self.name, term) != Some(term));
+        self.reports.drained.send_if_modified(|all| all.insert(self.name, term) != Some(term));
     }
 }
 

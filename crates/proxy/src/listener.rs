@@ -64,8 +64,7 @@ impl Acceptor {
         self.tls = self.reactor.frontend.tls.borrow().clone();
         if let Stream::Tcp(stream) = &stream {
             let _ = stream::tune(stream);
-            let idle = socket2::TcpKeepalive::new().with_time(Duration::from_secs(60));
-            let _ = socket2::SockRef::from(stream).set_tcp_keepalive(&idle);
+            let _ = crate::net::liveness::keep_client_alive(stream);
         }
         let Reactor { frontend, config, .. } = &*self.reactor;
         let (id, evicted) = frontend.global.logins.begin(config.clients_max);

@@ -10,10 +10,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use route::lease::Lease;
 use route::merge::MergedRoutes;
+use route::readable::Staleness;
 use tokio::sync::{Notify, watch};
 
 use self::shutdown::Lifecycle;
@@ -32,11 +33,13 @@ use crate::pool::global::GlobalPools;
 use crate::server::dialer::Dialer;
 use crate::server::tls::Connector;
 use crate::topology::reachability::Reachability;
-use crate::topology::staleness::Staleness;
 use crate::topology::subscription::TopologySubscriber;
 
 /// The maximum number of cross-thread jobs to run before serving clients again.
 const JOBS_AT_ONCE: usize = 64;
+/// A virtual IP has left a former primary at most this long after the next one is known. At other times, a missing
+/// address may return, as in a restart of the network.
+const VIRTUAL_IP_DEPARTURE: Duration = Duration::from_secs(6);
 /// Ticks between two checks of the idle connections.
 const IDLE_CHECK_TICKS: u32 = 10;
 /// Ticks between two heartbeats to a waiting client.
@@ -75,11 +78,14 @@ pub struct Reactor {
     pub started: SystemTime,
     pub lifecycle: Lifecycle,
     reachability: Reachability,
-    staleness: RefCell<Staleness>,
+    /// When this thread learned of the current primary.
+    term_began: Cell<Option<Instant>>,
+    staleness: RefCell<Staleness<Instant>>,
     /// The last `MergedRoutes::witnessed_loss` for which the clients were disconnected.
     handled_loss: Cell<u64>,
     /// The last term that had a primary.
     served_term: Cell<u64>,
+    served_primary: Cell<Option<Rc<str>>>,
 }
 
 /// The handles that all reactor threads share.
@@ -143,9 +149,11 @@ impl Reactor {
                 started: SystemTime::now(),
                 lifecycle: Lifecycle { stops, ..Lifecycle::default() },
                 reachability: Reachability::default(),
+                term_began: Cell::new(None),
                 staleness: RefCell::default(),
                 handled_loss: Cell::default(),
                 served_term: Cell::default(),
+                served_primary: Cell::default(),
             }
         })
     }
@@ -233,6 +241,10 @@ impl Reactor {
         self.pooler.tick(tidy);
         if tidy {
             self.frontend.check_servers();
+            self.frontend.check_clients();
+            if self.term_began.get().is_some_and(|began| began.elapsed() < VIRTUAL_IP_DEPARTURE) {
+                self.frontend.end_stranded();
+            }
         }
         self.frontend.end_overdue();
         // A switchover may have waited for a reservation that has ended.

@@ -9,5 +9,4 @@ mod leases;
 pub(crate) mod reachability;
 pub(crate) mod role_lookup;
 pub(crate) mod routing;
-pub(crate) mod staleness;
 pub(crate) mod subscription;

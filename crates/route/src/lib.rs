@@ -33,6 +33,7 @@ mod pin;
 mod plan;
 pub mod prepared;
 pub mod read_after;
+pub mod readable;
 pub mod routes;
 pub mod session;
 pub mod settings;

@@ -64,9 +64,19 @@ pub struct MergedRoutes {
     pub heard: BTreeMap<NodeId, Duration>,
     /// How much of the cluster the reachable agents see.
     pub contact: Contact,
+    /// See [`Routes::lag_ms_max`].
+    pub lag_ms_max: Option<u64>,
 }
 
 impl MergedRoutes {
+    /// Whether this view can be relied on. An agent without a majority would miss an election, unless it still reaches
+    /// the primary, which steps down when it is cut off.
+    #[must_use]
+    pub fn is_informed(&self) -> bool {
+        let reaches = |leader: &Leader| self.members.iter().any(|m| m.name == leader.name && !m.unreachable);
+        self.contact >= Contact::Majority || self.leader.as_ref().is_some_and(reaches)
+    }
+
     /// Whether `other` routes clients the same way. Ages and lags change constantly and are ignored.
     #[must_use]
     pub fn has_same_routing(&self, other: &Self) -> bool {
@@ -83,6 +93,7 @@ impl MergedRoutes {
             witnessed_loss,
             heard: _,
             contact: _,
+            lag_ms_max: _,
         } = self;
         (cluster, leader, openings) == (&other.cluster, &other.leader, &other.openings)
             && *handover == other.handover
@@ -150,6 +161,7 @@ pub fn merge(agents: &BTreeMap<NodeId, AgentRoutes>, before: &MergedRoutes) -> M
         witnessed_loss: witnessed_loss(agents, before),
         heard,
         contact,
+        lag_ms_max: best.routes.lag_ms_max,
     }
 }
 
@@ -240,6 +252,7 @@ mod tests {
             members: ["n1", "n2", "n3"].map(|n| member(n, role(n))).into(),
             openings: vec![TermOpening { term, timeline: 2, next_xid: Some(term * 100), survives: true }],
             lossy_term: None,
+            lag_ms_max: None,
         };
         (node(from), AgentRoutes { routes, age: Duration::from_millis(age_ms) })
     }

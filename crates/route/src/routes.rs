@@ -56,6 +56,9 @@ pub struct Routes {
     /// The latest term that may have begun without some acknowledged commits. No session may continue into it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lossy_term: Option<u64>,
+    /// The cluster's limit on the lag of a standby that serves reads, unless it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lag_ms_max: Option<u64>,
 }
 
 /// What a proxy needs to move sessions to the next primary.
@@ -241,6 +244,7 @@ pub fn routes(
         members: registered.map(|(n, m)| member(state, n, m, reports.get(n), leading, final_lsn)).collect(),
         openings: if leadership.phase == Phase::Open { openings(state) } else { Vec::new() },
         lossy_term: state.last_lossy_term().map(|term| term.0),
+        lag_ms_max: state.settings.lag_ms_max(),
     };
     if let Some(observers) = Observers::of(state, reports) {
         rds::complete(&mut routes, &observers);
@@ -389,6 +393,7 @@ impl Routes {
             members,
             openings,
             lossy_term,
+            lag_ms_max: _,
         } = self;
         (cluster, from, leader, openings) == (&other.cluster, &other.from, &other.leader, &other.openings)
             && (*term, *phase, *since_ms) == (other.term, other.phase, other.since_ms)
@@ -403,6 +408,12 @@ impl Routes {
 }
 
 impl RouteMember {
+    /// Whether this is a standby that may serve reads, apart from its lag.
+    #[must_use]
+    pub fn is_serving_standby(&self) -> bool {
+        self.role == RouteRole::Standby && !self.maintenance && !self.unreachable
+    }
+
     /// All fields except the lags.
     pub(crate) fn without_lags(&self) -> impl PartialEq {
         let Self {

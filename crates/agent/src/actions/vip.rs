@@ -29,8 +29,7 @@ pub struct VipLeaseSender {
 impl VipLeaseSender {
     #[must_use]
     pub fn begin(config: &HostConfig, guard: &Guard) -> Self {
-        let all: Arc<[IpAddr]> =
-            config.virtual_ip.iter().flat_map(|v| v.addresses.iter().map(|net| net.0.addr())).collect();
+        let all: Arc<[IpAddr]> = config.virtual_ips().into();
         let hold = watch::Sender::new(None);
         if !all.is_empty() {
             tokio::spawn(renew_lease(guard.clone(), hold.subscribe()));

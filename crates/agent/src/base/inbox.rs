@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use api::certificates::FileExpiry;
+use api::routers::RouterStatus;
 use cluster::rds::observation::FleetObservation;
 use cluster::report::{Checkup, Examination, Notified, Outage, Report};
 use cluster::{NodeId, Problem};
@@ -42,6 +43,10 @@ pub struct Inbox {
     pub(crate) delivery_problems: Mutex<Vec<Problem>>,
     /// Set by a successful `tanist notify`.
     pub(crate) delivery_tested: AtomicBool,
+    /// This host's virtual IPs, and whether it has each.
+    pub(crate) virtual_ips: Mutex<BTreeMap<String, bool>>,
+    pub(crate) silent_routers: Mutex<Vec<String>>,
+    pub(crate) routers: Mutex<Arc<[RouterStatus]>>,
     /// How the `pre_promote` hook last failed.
     pub(crate) hook_failure: Mutex<Option<String>>,
     /// Why other agents could not start, and when they said so.

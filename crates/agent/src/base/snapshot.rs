@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use api::Status;
 use api::proxies::{MemberProxy, ProxyStatus};
+use api::routers::RouterStatus;
 use api::status::EtcdStatus;
 use assess::{Observed, Restarts};
 use cluster::health::Stalls;
@@ -52,6 +53,7 @@ pub struct Snapshot {
     pub stalls: Stalls,
     /// Proxies that cannot serve their clients, as reported to any agent.
     pub troubled_proxies: Vec<ProxyStatus>,
+    pub routers: Arc<[RouterStatus]>,
     pub restarts: Restarts,
     /// Why the agents of these members could not start.
     pub start_errors: BTreeMap<NodeId, String>,
@@ -88,6 +90,7 @@ impl Snapshot {
             proxies,
             proxies_max: SUBSCRIBERS_MAX,
             troubled_proxies: &self.troubled_proxies,
+            routers: &self.routers,
             start_errors: &self.start_errors,
             now_ms: clock::unix_ms(),
         })
@@ -253,6 +256,7 @@ impl SharedSnapshot {
                 restarts,
                 start_errors: self.inbox.current_start_errors(&reports),
                 troubled_proxies: self.inbox.failing_proxies.all(),
+                routers: self.inbox.routers.lock().clone(),
                 grants: leader_only || failover::fencing::has_grants(&view),
                 waiting: controller.waiting().map(ToString::to_string),
                 deadline_ms: controller.guard_deadline(now).map_or(snapshot.deadline_ms, clock::boot_ms),

@@ -3,6 +3,7 @@
 
 mod fitness;
 mod ports;
+mod virtual_ip;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -77,6 +78,7 @@ pub async fn run(
         }
         let mut checkup = examiner.examine(config.name.as_str(), &own, &shared.snapshot());
         checkup.problems.extend(block_in_place(|| hook_problem(&config, &shared)));
+        checkup.problems.extend(block_in_place(|| virtual_ip::problem(&config, &shared.snapshot())));
         let verdict = fitness.conclude(&mut checkup);
         checkup.closed_ports = ports.run(&config.name, &shared.snapshot()).await;
         checkup.problems.extend(initial_keys.check(&config, &shared.state()).await);

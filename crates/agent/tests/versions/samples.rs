@@ -242,6 +242,8 @@ fn changes() -> Vec<Change> {
         Change::CreateToken { name: "deploy".into(), token: api_token() },
         Change::ClientsDisconnected { filter: "words".into(), count: 2 },
         Change::RevokeToken { name: "deploy".into() },
+        Change::AddRouter { name: "app1".into(), kind: "haproxy".into() },
+        Change::ForgetRouters { name: "app1".into() },
         Change::Requested { requester: "words".into(), change: Box::new(Change::Pause) },
         Change::Invite { node: node("n4"), ticket: ticket() },
         Change::Redeem { node: node("n4"), sha256: "ab".repeat(32), addresses: addresses() },

@@ -62,6 +62,8 @@ struct HealthQuery {
     received: bool,
     /// `replication_state=streaming`.
     streaming: bool,
+    /// `readable=true`, which Patroni does not have: the proxy would send reads to this standby.
+    readable: bool,
     /// `tag_NAME=VALUE`.
     tags: BTreeMap<String, String>,
 }
@@ -75,6 +77,7 @@ impl HealthQuery {
                 "lag" => query.lag = bytes(value),
                 "mode" => query.received = value == "write",
                 "replication_state" => query.streaming = value == "streaming",
+                "readable" => query.readable = value == "true",
                 _ => {
                     let tag = name.strip_prefix("tag_").map(|tag| (tag.to_string(), value.to_string()));
                     query.tags.extend(tag);
@@ -102,7 +105,9 @@ fn bytes(text: &str) -> Option<u64> {
 
 pub(super) async fn answer(api: ApiState, check: HealthCheck, query: Option<String>) -> Response {
     let node = LocalNode::of(&api);
-    let is_healthy = passes(&node, check, &HealthQuery::of(query.as_deref()));
+    let query = HealthQuery::of(query.as_deref());
+    let is_stale = query.readable && node.is_replica() && !node.is_readable(&mut api.staleness.lock());
+    let is_healthy = passes(&node, check, &query) && !is_stale;
     let status = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(document(&api, &node))).into_response()
 }
@@ -151,7 +156,10 @@ mod tests {
     fn query_parameters_are_parsed_as_in_patroni() {
         let query = HealthQuery::of(Some("lag=16MB&mode=write&tag_zone=west&other=1"));
         let tags = BTreeMap::from([("zone".to_string(), "west".to_string())]);
-        assert_eq!(query, HealthQuery { lag: Some(16 << 20), received: true, streaming: false, tags });
+        assert_eq!(
+            query,
+            HealthQuery { lag: Some(16 << 20), received: true, tags, ..HealthQuery::default() }
+        );
         assert_eq!(HealthQuery::of(Some("lag=much")), HealthQuery::default());
         assert_eq!(HealthQuery::of(None), HealthQuery::default());
         assert_eq!((bytes("1048576"), bytes("99999999999TB")), (Some(1 << 20), None));

@@ -1,7 +1,10 @@
 //! The state of the local node at one moment.
 
 use std::sync::Arc;
+use std::time::Instant;
 
+use api::readable::Staleness;
+use api::routes::{LocalStatus, RouteRole, Routes, routes};
 use cluster::command::{Kind, Member, MemberState};
 use cluster::report::{Report, ServerReport, ServerState};
 use cluster::state::Phase;
@@ -71,6 +74,21 @@ impl LocalNode {
             && self.state() == ServerState::Standby
             && self.member().is_some_and(serves)
             && !self.report.as_ref().is_some_and(api::routes::is_unfit_for_reads)
+    }
+
+    /// Applies the proxy's rule. A standby that is cut off learns only much later that its stream has ended, so the
+    /// stream counts only while this agent hears the primary.
+    pub fn is_readable(&self, staleness: &mut Staleness<Instant>) -> bool {
+        let Snapshot { state, reports, .. } = &*self.snapshot;
+        let Routes { mut members, lag_ms_max, .. } =
+            routes(state, reports, &self.name, LocalStatus::default());
+        let is_cut_off = members.iter().any(|m| m.role == RouteRole::Leader && m.unreachable);
+        members.retain(|member| member.name == self.name);
+        let Some(own) = members.first_mut() else { return false };
+        own.streaming &= !is_cut_off;
+        let now = Instant::now();
+        staleness.note(&members, now);
+        staleness.is_readable(&members[0], lag_ms_max, now)
     }
 
     pub fn streams(&self) -> bool {

@@ -43,6 +43,7 @@ mod reload;
 mod restart;
 mod restore;
 mod resume;
+mod router;
 mod run;
 mod schedule;
 mod settings;
@@ -134,6 +135,9 @@ commands! {
     /// List the problems, or accept one so that it is no longer reported.
     #[command(subcommand)]
     Problem => problem in block_on,
+    /// List the virtual IPs and the routers of 'steer', or forget a retired one.
+    #[command(subcommand)]
+    Router => router in block_on,
     /// Send a test notification from every member.
     Notify => notify in block_on,
     /// Show cluster events and their causes.

@@ -62,7 +62,8 @@ fn render(s: &Status, clock: &Clock, width: usize) -> String {
     out.push(String::new());
     out.push(members(s));
     let pinned = s.member_proxies.iter().filter_map(summary::member_pins);
-    let proxies: Vec<String> = s.proxies.iter().map(summary::proxy).chain(pinned).collect();
+    let routers = s.routers.iter().map(|router| summary::router(s, router));
+    let proxies: Vec<String> = s.proxies.iter().map(summary::proxy).chain(pinned).chain(routers).collect();
     if !proxies.is_empty() {
         out.push(String::new());
         out.extend(proxies);

@@ -6,15 +6,20 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use api::routers::RouterStatus;
 use host_config::ConfigError;
-use integrations::{Address, IntegrationHandle, MemberEndpoint, Topology, dns, haproxy, pgbouncer};
+use integrations::{
+    Address, IntegrationHandle, MemberEndpoint, Observation, Observations, Reports, Topology, dns, haproxy,
+    pgbouncer,
+};
 use proxy::TopologySubscriber;
 use proxy::config::Cluster;
 use proxy::file_mode::{NOT_OWNER, OTHERS, open_to};
-use proxy::merge::{MergedRoutes, ROUTES_AGE_MAX};
+use proxy::merge::MergedRoutes;
+use route::readable::Staleness;
 use route::routes::{RouteMember, RouteRole};
 use serde::Deserialize;
 use tokio::signal::unix::{SignalKind, signal};
@@ -29,6 +34,10 @@ use crate::logging::log_to_stderr;
 const END_LIMIT: Duration = Duration::from_secs(6);
 /// How often to check for a renewed certificate.
 const CERTIFICATES_EVERY: Duration = Duration::from_secs(5);
+/// Lags and the contact with the agents change without a notification, so the routes are also read at this interval.
+const ROUTES_EVERY: Duration = Duration::from_millis(250);
+/// How often the agents are told where the routers point.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -121,9 +130,9 @@ pub async fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     let identity = peers::Identity::load(&cluster.ca, &cluster.cert, &cluster.key)?;
     let subscriber = TopologySubscriber::start(identity.clone(), &cluster.agents);
     let (tell, topology) = watch::channel(Topology::default());
-    let drained = IntegrationHandle::drain_reports();
-    let mut told = drained.subscribe();
-    let handle = |name| IntegrationHandle::new(name, topology.clone(), &drained);
+    let reports = Reports::default();
+    let mut told = reports.drained.subscribe();
+    let handle = |name| IntegrationHandle::new(name, topology.clone(), &reports);
     let mut tasks = JoinSet::new();
     if let Some(haproxy) = config.haproxy {
         tasks.spawn(haproxy::steer(haproxy, handle("haproxy")));
@@ -135,37 +144,58 @@ pub async fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
         tasks.spawn(dns::serve(dns, sockets, handle("dns")));
     }
     if let Some((to, key)) = name_server {
-        tasks.spawn(dns::update(to, key, handle("name server")));
+        tasks.spawn(dns::update(to, key, handle("dns_update")));
     }
     let (mut end, mut routes) = (signal(SignalKind::terminate())?, subscriber.routes());
     // The timer is outside the loop, because frequent route updates would keep resetting it.
     let mut renewal = interval(CERTIFICATES_EVERY);
+    let (mut reading, mut reporting) = (interval(ROUTES_EVERY), interval(REPORT_EVERY));
+    let mut staleness = Staleness::default();
     loop {
         tokio::select! {
             _ = end.recv() => break,
             _ = tokio::signal::ctrl_c() => break,
-            changed = routes.changed() => {
-                changed?;
-                let now = to_topology(&routes.borrow_and_update());
-                tell.send_if_modified(|topology| std::mem::replace(topology, now.clone()) != now);
-            }
+            changed = routes.changed() => changed?,
+            _ = reading.tick() => {}
+            _ = reporting.tick() => subscriber.set_routers(&describe(&reports.observations.borrow())),
             changed = told.changed() => {
                 changed?;
                 subscriber.set_drained(integrations::all_drained(&told.borrow_and_update()));
             }
             _ = renewal.tick() => drop(identity.refresh()),
         }
+        let now = to_topology(&routes.borrow_and_update(), &mut staleness);
+        tell.send_if_modified(|topology| std::mem::replace(topology, now.clone()) != now);
     }
     drop(tell);
     let _ = timeout(END_LIMIT, async { while tasks.join_next().await.is_some() {} }).await;
     Ok(ExitCode::SUCCESS)
 }
 
-fn to_topology(merged: &MergedRoutes) -> Topology {
-    let leader = merged.leader.as_ref();
+fn describe(observations: &Observations) -> Vec<RouterStatus> {
+    let mut all = Vec::new();
+    for (kind, observation) in observations {
+        let mut router = RouterStatus { kind: kind.to_string(), ..RouterStatus::default() };
+        match observation {
+            Observation::PointsAt(server) => router.points_at = Some(server.clone()),
+            Observation::Failed(why) => router.trouble = Some(why.clone()),
+            Observation::Nowhere => {}
+        }
+        all.push(router.shortened());
+    }
+    all
+}
+
+fn to_topology(merged: &MergedRoutes, staleness: &mut Staleness<Instant>) -> Topology {
+    let now = Instant::now();
+    let is_informed = merged.is_informed();
+    let leader = if is_informed { merged.leader.as_ref() } else { None };
+    if is_informed {
+        staleness.note(&merged.members, now);
+    }
     let data = merged.members.iter().filter(|m| matches!(m.role, RouteRole::Leader | RouteRole::Standby));
     let endpoint = |m: &RouteMember| {
-        let readable = m.role == RouteRole::Standby && m.streaming && !m.maintenance && !m.unreachable;
+        let readable = staleness.is_readable(m, merged.lag_ms_max, now);
         Some(MemberEndpoint { name: m.name.to_string(), postgres: Address::parse(&m.postgres)?, readable })
     };
     Topology {
@@ -173,7 +203,7 @@ fn to_topology(merged: &MergedRoutes) -> Topology {
         term: merged.term,
         leader: leader.and_then(|l| Some((l.name.to_string(), Address::parse(&l.postgres)?))),
         is_switching_over: merged.handing_over,
-        is_agent_reachable: merged.heard.values().any(|age| *age <= ROUTES_AGE_MAX),
+        is_informed,
         servers: data.filter_map(endpoint).collect(),
     }
 }

@@ -3,6 +3,7 @@
 use api::Status;
 use api::operations::{PlanStatus, RunningOperation};
 use api::proxies::{MemberProxy, ProxyStatus};
+use api::routers::RouterStatus;
 use api::status::MemberStatus;
 use api::status::SourceStatus;
 use api::status::{Activity, Role};
@@ -141,6 +142,17 @@ pub fn role(member: &MemberStatus) -> String {
 /// One line with a proxy's address and client counts.
 pub fn proxy(p: &ProxyStatus) -> String {
     format!("proxy {} ({}): {}", p.name, p.listens, p.describe())
+}
+
+/// One line that says where a router sends writers.
+pub fn router(s: &Status, router: &RouterStatus) -> String {
+    let state = match &router.points_at {
+        _ if router.stopped => "'tanist steer' does not report".to_string(),
+        Some(server) if s.leader.as_ref() == Some(server) => format!("points at the primary, {server}"),
+        Some(server) => format!("points at {server}, not at the primary"),
+        None => "is not known to point at the primary".to_string(),
+    };
+    format!("{}: {state}", router.title())
 }
 
 /// Describes the clients that a member's proxy has pinned to a server connection; `None` if there are none.

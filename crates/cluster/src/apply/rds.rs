@@ -23,6 +23,7 @@ pub(super) fn admits(change: &Change) -> bool {
         || matches!(change, C::AddMember { .. } | C::RemoveMember { .. } | C::SetTags { .. })
         || matches!(change, C::Invite { .. } | C::Redeem { .. } | C::Join { .. } | C::Operation(..))
         || matches!(change, C::CreateToken { .. } | C::RevokeToken { .. } | C::ClientsDisconnected { .. })
+        || matches!(change, C::AddRouter { .. } | C::ForgetRouters { .. })
 }
 
 /// Creates an RDS cluster. Term 1 opens immediately, because the RDS primary already exists.

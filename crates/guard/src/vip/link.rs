@@ -69,28 +69,53 @@ pub fn remove(interface: &str, net: IpNet) -> Result<()> {
     }
 }
 
-/// Whether the address is permanent; `None` if no interface of this host has it.
-pub fn find(ip: IpAddr) -> Result<Option<bool>> {
+/// An address of this host.
+#[derive(Clone, Copy, Debug)]
+pub struct Assigned {
+    pub net: IpNet,
+    pub is_permanent: bool,
+}
+
+/// Returns `None` if no interface of this host has the address.
+pub fn find(ip: IpAddr) -> Result<Option<Assigned>> {
+    Ok(list()?.into_iter().find(|assigned| assigned.net.addr() == ip))
+}
+
+/// The addresses of all interfaces.
+pub fn list() -> Result<Vec<Assigned>> {
     let fd = netlink_request(GET_ADDRESS, LIST, &[0; 8])?;
     let mut answer = vec![0; ANSWER_BYTES];
+    let mut all = Vec::new();
     loop {
         let length = recv(fd.as_raw_fd(), &mut answer, MsgFlags::empty())?;
         for (kind, body) in messages(&answer[..length]) {
             match kind {
-                NEW_ADDRESS
-                    if has_address_attribute(body, IFA_LOCAL, ip)
-                        || has_address_attribute(body, IFA_ADDRESS, ip) =>
-                {
-                    let flags = attributes(body).find(|(kind, _)| *kind == IFA_FLAGS);
-                    let flags = flags.and_then(|(_, f)| Some(u32::from_ne_bytes(f.try_into().ok()?)));
-                    return Ok(Some(flags.is_none_or(|f| f & IFA_F_PERMANENT != 0)));
-                }
-                DONE => return Ok(None),
-                ERROR => return refusal(body).map(|()| None),
+                NEW_ADDRESS => all.extend(parse_address(body)),
+                DONE => return Ok(all),
+                ERROR => return refusal(body).map(|()| all),
                 _ => {}
             }
         }
     }
+}
+
+fn parse_address(body: &[u8]) -> Option<Assigned> {
+    let value = |wanted: u16| attributes(body).find(|(kind, _)| *kind == wanted).map(|(_, value)| value);
+    let bytes = value(IFA_LOCAL).or_else(|| value(IFA_ADDRESS))?;
+    let ip = match <[u8; 4]>::try_from(bytes) {
+        Ok(octets) => IpAddr::from(octets),
+        Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
+    };
+    let flags = value(IFA_FLAGS).and_then(|bytes| Some(u32::from_ne_bytes(bytes.try_into().ok()?)));
+    let is_permanent = flags.is_none_or(|flags| flags & IFA_F_PERMANENT != 0);
+    Some(Assigned { net: IpNet::new(ip, *body.get(1)?).ok()?, is_permanent })
+}
+
+/// Whether the interface exists and has a carrier. Also true if that cannot be determined.
+#[must_use]
+pub fn is_interface_up(interface: &str) -> bool {
+    let Ok(mut all) = getifaddrs() else { return true };
+    all.any(|one| one.interface_name == interface && one.flags.contains(InterfaceFlags::IFF_RUNNING))
 }
 
 /// The address and its interface (`struct ifaddrmsg`).
@@ -163,10 +188,6 @@ fn attributes(body: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
         bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
         Some((kind, value))
     })
-}
-
-fn has_address_attribute(body: &[u8], kind: u16, ip: IpAddr) -> bool {
-    attributes(body).any(|(k, value)| k == kind && value == bytes_of(ip))
 }
 
 /// A raw socket on one interface, for probes and announcements.

@@ -9,6 +9,7 @@
 mod frame;
 mod link;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,6 +21,8 @@ use ipnet::IpNet;
 use crate::log::log_line;
 use crate::protocol::VipLease;
 use crate::sys::boottime_ms;
+
+pub use link::is_interface_up;
 
 /// The longest sleep of the thread.
 const LOOP_INTERVAL: Duration = Duration::from_millis(100);
@@ -78,7 +81,7 @@ impl VipConfig {
                     self.interface
                 )
             })?;
-            if matches!(link::find(net.addr()), Ok(Some(true))) {
+            if matches!(link::find(net.addr()), Ok(Some(found)) if found.is_permanent) {
                 return Err(format!(
                     "{} is permanently assigned to this host: choose an unused address, or remove \
                      it with 'ip address del'",
@@ -156,6 +159,9 @@ impl VipHandle {
 }
 
 struct Vip {
+    /// The address with its configured prefix.
+    configured: IpNet,
+    /// The address with the prefix that the interface gets; see `choose_prefix`.
     net: IpNet,
     /// The end of the address's kernel lifetime, on `CLOCK_BOOTTIME`.
     expires_ms: u64,
@@ -173,7 +179,7 @@ struct VipManager {
 
 impl VipManager {
     fn new(config: VipConfig, shared: Arc<SharedLease>) -> Self {
-        let vip = |net| Vip { net, expires_ms: 0, held: None, retry_at: Instant::now() };
+        let vip = |net| Vip { configured: net, net, expires_ms: 0, held: None, retry_at: Instant::now() };
         let vips = config.addresses.into_iter().map(vip).collect();
         Self { interface: config.interface, vips, shared }
     }
@@ -182,16 +188,26 @@ impl VipManager {
         for vip in &mut self.vips {
             // An address with an expiry was left by a previous guard. Adopt it, so that it is renewed or
             // removed.
-            if matches!(link::find(vip.net.addr()), Ok(Some(false))) {
+            if let Ok(Some(found)) = link::find(vip.net.addr())
+                && !found.is_permanent
+            {
+                vip.net = found.net;
                 vip.held = Some((Instant::now(), Instant::now(), 0));
             }
         }
+        let all: Vec<IpAddr> = self.vips.iter().map(|vip| vip.net.addr()).collect();
+        let mut own = BTreeSet::new();
+        note_own_addresses(&mut own, &all);
         loop {
             for vip in &mut self.vips {
                 match left_ms(&self.shared) {
                     None => vip.leave(&self.interface),
                     Some(_) if vip.held.is_some() => vip.renew(&self.interface, &self.shared),
-                    Some(_) if Instant::now() >= vip.retry_at => vip.take(&self.interface, &self.shared),
+                    Some(_) if Instant::now() >= vip.retry_at => {
+                        note_own_addresses(&mut own, &all);
+                        vip.net = choose_prefix(vip.configured, &own);
+                        vip.take(&self.interface, &self.shared);
+                    }
                     Some(_) => {}
                 }
             }
@@ -203,6 +219,22 @@ impl VipManager {
             park_timeout(left.min(LOOP_INTERVAL));
         }
     }
+}
+
+/// Adds this host's own addresses. None is removed, because a restart of the network brings it back.
+fn note_own_addresses(own: &mut BTreeSet<IpAddr>, virtual_ips: &[IpAddr]) {
+    const ADDRESSES_MAX: usize = 1024;
+    for assigned in link::list().unwrap_or_default() {
+        if !virtual_ips.contains(&assigned.net.addr()) && own.len() < ADDRESSES_MAX {
+            own.insert(assigned.net.addr());
+        }
+    }
+}
+
+/// Omits the prefix if the host has an address in that network. Otherwise the kernel would tie them together: in IPv4, it
+/// can remove the host's address along with the virtual IP, and in IPv6, it makes the host's route expire with it.
+fn choose_prefix(configured: IpNet, own: &BTreeSet<IpAddr>) -> IpNet {
+    if own.iter().any(|ip| configured.contains(ip)) { configured.addr().into() } else { configured }
 }
 
 /// The remaining time of the lease; `None` if it has expired.

@@ -3,7 +3,7 @@
 //! | Case | Response |
 //! |---|---|
 //! | Another zone, a transfer or an update | REFUSED |
-//! | No agent is reachable | SERVFAIL, so that the resolver tries another name server |
+//! | The records are not known | SERVFAIL, so that the resolver tries another name server |
 //! | The name has no record of that type | No answer, with the SOA record |
 //! | The name does not exist | NXDOMAIN, with the SOA record |
 
@@ -18,8 +18,7 @@ const DATAGRAM_MAX: u16 = 1232;
 /// The largest UDP response to a client without EDNS (RFC 1035, 4.2.1).
 const DATAGRAM_MAX_WITHOUT_EDNS: u16 = 512;
 
-/// Returns the response, or `None` if the message is not a query. `turn` counts the queries, and rotates the
-/// records for round robin.
+/// Returns the response, or `None` if the message is not a query. The records are rotated by `turn`.
 pub fn reply(zone: &Zone, request: &[u8], over_udp: bool, turn: usize) -> Option<Vec<u8>> {
     let Ok(message) = Message::from_vec(request) else {
         return encode(&format_error(request)?, DATAGRAM_MAX_WITHOUT_EDNS);
@@ -32,6 +31,16 @@ pub fn reply(zone: &Zone, request: &[u8], over_udp: bool, turn: usize) -> Option
         e.max_payload().clamp(DATAGRAM_MAX_WITHOUT_EDNS, DATAGRAM_MAX)
     });
     encode(&answer(zone, &message, turn), if over_udp { fits } else { u16::MAX })
+}
+
+/// Whether the end of the current election would answer this query.
+pub fn awaits_election(zone: &Zone, request: &[u8]) -> bool {
+    if !zone.is_electing {
+        return false;
+    }
+    let Ok(message) = Message::from_vec(request) else { return false };
+    let entry = message.queries.first().and_then(|query| zone.names.get(query.name()));
+    entry.is_some_and(|entry| entry.follows_primary && entry.is_unknown)
 }
 
 /// A FORMERR response to a malformed query, if at least its header can be parsed.
@@ -93,9 +102,7 @@ fn resolve(
         code
     };
     let entry = zone.names.get(name);
-    if zone.are_members_unknown && *name != zone.apex
-        || zone.is_primary_unknown && entry.is_some_and(|e| e.follows_primary)
-    {
+    if (zone.are_members_unknown && *name != zone.apex) || entry.is_some_and(|entry| entry.is_unknown) {
         return Err(ResponseCode::ServFail);
     }
     let Some(entry) = entry else { return Ok(denied(ResponseCode::NXDomain)) };
@@ -142,7 +149,7 @@ mod tests {
         let servers: Vec<MemberEndpoint> = (1..=3).map(standing).collect();
         let is_primary = servers.iter().find(|s| leader == Some(&s.name));
         let leader = is_primary.map(|s| (s.name.clone(), s.postgres.clone()));
-        Topology { leader, is_agent_reachable: heard, servers, ..Topology::default() }
+        Topology { leader, is_informed: heard, servers, ..Topology::default() }
     }
 
     fn dns() -> Dns {
@@ -199,9 +206,16 @@ mod tests {
     }
 
     #[test]
-    fn unknown_primary_resolves_to_no_address() {
+    fn unknown_address_is_a_server_failure() {
         use ResponseCode::{NoError, ServFail};
-        check(&topology(None, true), "primary.db.test.", "A", NoError, &[]);
+        check(&topology(None, true), "primary.db.test.", "A", ServFail, &[]);
+        check(&topology(None, false), "replica.db.test.", "A", ServFail, &[]);
+        for host in ["127.0.1.1", "unresolved"] {
+            let mut unusable = topology(Some("n1"), true);
+            unusable.servers[0].postgres.host = host.into();
+            check(&unusable, "primary.db.test.", "A", ServFail, &[]);
+            check(&unusable, "n1.db.test.", "A", ServFail, &[]);
+        }
         let is_primary_unknown = topology(None, false);
         check(&is_primary_unknown, "primary.db.test.", "A", ServFail, &[]);
         check(&is_primary_unknown, "n2.db.test.", "A", NoError, &["10.0.0.2"]);

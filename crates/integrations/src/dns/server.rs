@@ -3,16 +3,16 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::answer::reply;
+use super::answer::{awaits_election, reply};
+use super::udp::ReplySocket;
 use super::{At, Dns, Zone};
 
 /// The limit on concurrent TCP connections, over all addresses. Further clients wait.
@@ -26,6 +26,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// A legitimate query contains one name and is much smaller than this.
 const QUESTION_BYTES_MAX: usize = 4096;
 
+/// How long a query waits for the next primary, because Java remembers a failed lookup for 10 s. Resolvers wait
+/// for at least a second.
+const ELECTION_WAIT: Duration = Duration::from_millis(900);
+/// Further queries are answered at once.
+const WAITING_MAX: usize = 1024;
+
 #[derive(Debug, thiserror::Error)]
 #[error(
     "TAN0830: could not listen for DNS queries on {at}: {why}. Change dns.listen, or stop the process \
@@ -38,14 +44,14 @@ pub struct BindError {
 
 /// Sockets that are bound but not yet served.
 #[derive(Debug)]
-pub struct DnsSockets(Vec<(UdpSocket, TcpListener)>);
+pub struct DnsSockets(Vec<(ReplySocket, TcpListener)>);
 
 impl DnsSockets {
     pub async fn bind(dns: &Dns) -> Result<Self, BindError> {
         let mut all = Vec::new();
         for At(at) in &dns.listen {
             let unbound = |why| BindError { at: *at, why };
-            let udp = UdpSocket::bind(at).await.map_err(unbound)?;
+            let udp = ReplySocket::bind(*at).await.map_err(unbound)?;
             all.push((udp, TcpListener::bind(at).await.map_err(unbound)?));
         }
         Ok(Self(all))
@@ -54,37 +60,56 @@ impl DnsSockets {
 
 struct DnsState {
     zone: watch::Receiver<Zone>,
-    turn: AtomicUsize,
     slots: Arc<Semaphore>,
 }
 
 impl DnsState {
     fn reply(&self, request: &[u8], over_udp: bool) -> Option<Vec<u8>> {
-        reply(&self.zone.borrow(), request, over_udp, self.turn.fetch_add(1, Ordering::Relaxed))
+        // With a counter, clients that ask in turns would each get the same order every time.
+        let turn = getrandom::u32().unwrap_or_default() as usize;
+        reply(&self.zone.borrow(), request, over_udp, turn)
+    }
+
+    async fn wait_for_election(&self, request: &[u8]) {
+        let mut zone = self.zone.clone();
+        let _ = timeout(ELECTION_WAIT, zone.wait_for(|zone| !awaits_election(zone, request))).await;
     }
 }
 
 /// Serves the sockets until the returned tasks are dropped.
 pub(super) fn answer_all(sockets: DnsSockets, zone: watch::Receiver<Zone>) -> JoinSet<()> {
-    let state =
-        DnsState { zone, turn: AtomicUsize::new(0), slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)) };
+    let state = DnsState { zone, slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)) };
     let state = Arc::new(state);
     let mut tasks = JoinSet::new();
     for (udp, tcp) in sockets.0 {
-        tasks.spawn(datagrams(udp, state.clone()));
+        tasks.spawn(datagrams(Arc::new(udp), state.clone()));
         tasks.spawn(connections(tcp, state.clone()));
     }
     tasks
 }
 
-async fn datagrams(socket: UdpSocket, state: Arc<DnsState>) {
-    let mut request = vec![0; QUESTION_BYTES_MAX];
+async fn datagrams(socket: Arc<ReplySocket>, state: Arc<DnsState>) {
+    let mut buffer = vec![0; QUESTION_BYTES_MAX];
+    let mut waiting = JoinSet::new();
     loop {
-        match socket.recv_from(&mut request).await {
-            Ok((length, from)) => {
-                if let Some(answer) = state.reply(&request[..length], true) {
-                    // A send error is ignored, because the client retries.
-                    let _ = socket.send_to(&answer, from).await;
+        match socket.receive(&mut buffer).await {
+            Ok((length, path)) => {
+                while waiting.try_join_next().is_some() {}
+                let (socket, state, request) = (socket.clone(), state.clone(), buffer[..length].to_vec());
+                let waits = waiting.len() < WAITING_MAX && awaits_election(&state.zone.borrow(), &request);
+                let answer = async move {
+                    if waits {
+                        state.wait_for_election(&request).await;
+                    }
+                    if let Some(answer) = state.reply(&request, true) {
+                        // A send error is ignored, because the client retries.
+                        let _ = socket.reply(&answer, &path);
+                    }
+                };
+                if waits {
+                    waiting.spawn(answer);
+                } else {
+                    answer.await;
                 }
             }
             // This usually reports that an earlier response could not be delivered.
@@ -120,6 +145,7 @@ async fn serve_connection(mut stream: TcpStream, state: &DnsState) -> io::Result
         }
         let mut request = vec![0; length];
         timeout(IO_TIMEOUT, stream.read_exact(&mut request)).await??;
+        state.wait_for_election(&request).await;
         let Some(answer) = state.reply(&request, false) else { return Ok(()) };
         let length = u16::try_from(answer.len()).map_err(io::Error::other)?;
         let whole = [length.to_be_bytes().as_slice(), &answer].concat();

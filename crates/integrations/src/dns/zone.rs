@@ -14,7 +14,8 @@ use hickory_proto::rr::rdata::{NS, SOA, SRV};
 use hickory_proto::rr::{Name, RData, Record};
 
 use super::Dns;
-use crate::{MemberEndpoint, Topology};
+use super::hosts::is_routable;
+use crate::{MemberEndpoint, Observation, Topology};
 
 /// The IP addresses of the members' host names.
 pub type ResolvedHosts = BTreeMap<String, Vec<IpAddr>>;
@@ -30,8 +31,10 @@ const SOA_TIMERS: (i32, i32, i32) = (60, 10, 3600);
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ZoneEntry {
     pub data: Vec<RData>,
-    /// The records depend on the current primary, so they cannot be served while no agent is reachable.
+    /// The records depend on the current primary, so they cannot be served without an informed agent.
     pub follows_primary: bool,
+    /// The name should have records, but they are not known.
+    pub is_unknown: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -40,8 +43,9 @@ pub struct Zone {
     /// The TTL of both records and negative responses, in seconds.
     pub(super) ttl: u32,
     pub(super) names: BTreeMap<Name, ZoneEntry>,
-    /// No agent is reachable, so the primary is unknown.
-    pub(super) is_primary_unknown: bool,
+    pub(super) is_informed: bool,
+    /// The cluster is known to have no primary at the moment.
+    pub(super) is_electing: bool,
     /// No agent has ever been reached, so even the members are unknown.
     pub(super) are_members_unknown: bool,
 }
@@ -53,12 +57,14 @@ impl Zone {
             apex: dns.zone.0.clone(),
             ttl: dns.ttl_s,
             names: BTreeMap::new(),
-            is_primary_unknown: !topology.is_agent_reachable,
-            are_members_unknown: !topology.is_agent_reachable && topology.servers.is_empty(),
+            is_informed: topology.is_informed,
+            is_electing: topology.is_informed && topology.leader.is_none(),
+            are_members_unknown: topology.servers.is_empty(),
         };
         zone.put_apex(dns, serial);
+        let addresses = |host: &str| addresses(host, hosts, dns);
         for server in &topology.servers {
-            zone.put(&[&server.name], false, addresses(&server.postgres.host, hosts));
+            zone.put(&[&server.name], false, addresses(&server.postgres.host));
         }
         let leader = topology.primary();
         let mut readable: Vec<&MemberEndpoint> = topology.servers.iter().filter(|s| s.readable).collect();
@@ -66,7 +72,7 @@ impl Zone {
             readable.extend(leader);
         }
         let of_all = |all: &[&MemberEndpoint]| -> Vec<RData> {
-            all.iter().flat_map(|s| addresses(&s.postgres.host, hosts)).collect()
+            all.iter().flat_map(|s| addresses(&s.postgres.host)).collect()
         };
         zone.put(&["primary"], true, of_all(leader.as_slice()));
         zone.put(&["replica"], true, of_all(&readable));
@@ -81,10 +87,28 @@ impl Zone {
         for (of, data) in [(None, to_all), (Some("primary"), to_leader), (Some("replica"), to_readable)] {
             let of: Vec<&str> = of.into_iter().collect();
             // `_tcp` must exist as an empty non-terminal (RFC 8020).
-            zone.put(&[&["_tcp"], of.as_slice()].concat(), false, Vec::new());
+            zone.names.extend(
+                zone.below(&[&["_tcp"], of.as_slice()].concat()).map(|name| (name, ZoneEntry::default())),
+            );
             zone.put(&[&["_postgresql", "_tcp"], of.as_slice()].concat(), true, data);
         }
         zone
+    }
+
+    /// Where the name `primary` leads.
+    pub(super) fn observation(&self, topology: &Topology) -> Observation {
+        let Some((leader, address)) = &topology.leader else { return Observation::Nowhere };
+        if self
+            .below(&["primary"])
+            .and_then(|name| self.names.get(&name))
+            .is_none_or(|entry| entry.is_unknown)
+        {
+            let host = &address.host;
+            return Observation::Failed(format!(
+                "TAN0834: '{host}' has no address that other hosts could use"
+            ));
+        }
+        Observation::PointsAt(leader.clone())
     }
 
     fn put_apex(&mut self, dns: &Dns, serial: u32) {
@@ -99,14 +123,14 @@ impl Zone {
         let soa = SOA::new(first, person, serial, refresh, retry, expire, self.ttl);
         let data = servers.into_iter().map(|name| RData::NS(NS(name)));
         let data = [RData::SOA(soa)].into_iter().chain(data).collect();
-        self.names.insert(self.apex.clone(), ZoneEntry { data, follows_primary: false });
+        self.names.insert(self.apex.clone(), ZoneEntry { data, ..ZoneEntry::default() });
         if dns.name_servers.is_empty() {
-            self.put(&["ns"], false, dns.listen.iter().map(|at| RData::from(at.0.ip())).collect());
+            self.put(&["ns"], false, publishable(dns.listen.iter().map(|at| at.0.ip()).collect(), dns));
         }
     }
 
     /// Appends the zone's name to `labels`.
-    fn below(&self, labels: &[&str]) -> Option<Name> {
+    pub(super) fn below(&self, labels: &[&str]) -> Option<Name> {
         let name = Name::from_labels(labels.iter().map(|l| l.as_bytes())).ok()?;
         name.append_domain(&self.apex).ok()
     }
@@ -115,7 +139,8 @@ impl Zone {
     fn put(&mut self, labels: &[&str], follows_primary: bool, data: Vec<RData>) {
         // This fails only for a name longer than 255 bytes.
         if let Some(name) = self.below(labels) {
-            self.names.insert(name, ZoneEntry { data, follows_primary });
+            let is_unknown = data.is_empty() || (follows_primary && !self.is_informed);
+            self.names.insert(name, ZoneEntry { data, follows_primary, is_unknown });
         }
     }
 
@@ -130,8 +155,14 @@ impl Zone {
     }
 }
 
-fn addresses(host: &str, hosts: &ResolvedHosts) -> Vec<RData> {
+fn addresses(host: &str, hosts: &ResolvedHosts, dns: &Dns) -> Vec<RData> {
     let known = || hosts.get(host).cloned().unwrap_or_default();
-    let all = host.parse().map_or_else(|_| known(), |number: IpAddr| vec![number]);
+    publishable(host.parse().map_or_else(|_| known(), |number: IpAddr| vec![number]), dns)
+}
+
+/// Loopback addresses are of use only if the name server is on loopback too, as in a playground.
+fn publishable(mut all: Vec<IpAddr>, dns: &Dns) -> Vec<RData> {
+    let is_local = dns.listen.iter().all(|at| at.0.ip().is_loopback());
+    all.retain(|ip| is_routable(*ip) || (is_local && ip.is_loopback()));
     all.into_iter().map(RData::from).collect()
 }

@@ -18,28 +18,36 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
-use tokio_postgres::NoTls;
+use tokio_postgres::{NoTls, SimpleQueryMessage};
 
 use super::{PgBouncer, ini};
 use crate::Address;
-use crate::steer::{IntegrationHandle, Topology};
+use crate::steer::{IntegrationHandle, Observation, Topology};
 
 /// The timeout of all commands except PAUSE, which waits for transactions.
 const COMMAND_LIMIT: Duration = Duration::from_secs(5);
 /// The delay before retrying a failed switch or RESUME.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How often PgBouncer is examined. It logs each login.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Follows the primary until the topology channel closes, then resumes PgBouncer.
 pub async fn steer(pgbouncer: PgBouncer, mut handle: IntegrationHandle) {
     let mut bouncer =
         PgBouncerController { pgbouncer, target: None, hold: None, paused: true, retry_at: None };
+    let mut check_at = Instant::now() + CHECK_INTERVAL;
     loop {
         let topology = handle.topology.borrow_and_update().clone();
-        bouncer.follow(&topology, &handle).await;
-        let next = bouncer.retry_at.into_iter().chain(bouncer.hold.as_ref().map(|h| h.until)).min();
+        bouncer.follow(&topology, &mut handle).await;
+        if Instant::now() >= check_at {
+            bouncer.check(&topology, &mut handle).await;
+            check_at = Instant::now() + CHECK_INTERVAL;
+        }
+        let deadlines = bouncer.retry_at.into_iter().chain(bouncer.hold.as_ref().map(|h| h.until));
+        let next = deadlines.fold(check_at, Instant::min);
         tokio::select! {
             changed = handle.topology.changed() => if changed.is_err() { break },
-            () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
+            () = sleep_until(next) => {}
             () = drained(bouncer.hold.as_mut()) => handle.report_drained(topology.is_switching_over.then_some(topology.term)),
         }
     }
@@ -68,16 +76,18 @@ struct PauseState {
 }
 
 impl PgBouncerController {
-    async fn follow(&mut self, topology: &Topology, handle: &IntegrationHandle) {
+    async fn follow(&mut self, topology: &Topology, handle: &mut IntegrationHandle) {
         self.retry_at = None;
-        let leader =
-            topology.leader.as_ref().map(|(_, address)| address).filter(|_| !topology.is_switching_over);
+        let leader = topology.leader.as_ref().filter(|_| !topology.is_switching_over);
         let over = self.hold.as_ref().is_some_and(|h| Instant::now() >= h.until);
         let done = match leader {
-            Some(leader) if self.hold.is_some() || self.target.as_ref() != Some(leader) => {
+            Some((name, leader)) if self.hold.is_some() || self.target.as_ref() != Some(leader) => {
                 let moved = self.switch_to(&topology.cluster, leader).await;
                 match &moved {
-                    Ok(()) => handle.report_drained(None),
+                    Ok(()) => {
+                        handle.report_drained(None);
+                        handle.report(Observation::PointsAt(name.clone()));
+                    }
                     // The deadline also applies if the switch keeps failing, so that clients do not wait
                     // forever.
                     Err(_) if over => self.give_up().await,
@@ -89,9 +99,9 @@ impl PgBouncerController {
                 self.give_up().await;
                 Ok(())
             }
-            // Do not pause while no agent is reachable, because the primary may still be running.
+            // Do not pause without an informed agent, because the primary may still be running.
             None if self.hold.is_none()
-                && (topology.is_switching_over || topology.is_agent_reachable)
+                && (topology.is_switching_over || topology.is_informed)
                 && self.target.is_some() =>
             {
                 self.hold = Some(self.pause());
@@ -101,9 +111,42 @@ impl PgBouncerController {
             _ => Ok(()),
         };
         if let Err(why) = done {
-            tracing::warn!("TAN0812: could not update PgBouncer: {why}; retrying");
+            handle.report(Observation::Failed(format!("TAN0812: could not update PgBouncer: {why}")));
             self.retry_at = Some(Instant::now() + RETRY_DELAY);
         }
+    }
+
+    /// Reports where PgBouncer routes. Restores the file if another program has overwritten it.
+    async fn check(&mut self, topology: &Topology, handle: &mut IntegrationHandle) {
+        let Some((name, leader)) = &topology.leader else { return };
+        if self.hold.is_some() || self.target.as_ref() != Some(leader) {
+            return;
+        }
+        let text = ini(&topology.cluster, leader, Some(&self.pgbouncer.databases));
+        if fs::read_to_string(&self.pgbouncer.file).ok() != Some(text) {
+            self.target = None;
+            return self.follow(topology, handle).await;
+        }
+        let show = ["SHOW DATABASES".to_string()];
+        handle.report(match with_command_timeout(commands(&self.pgbouncer.console, &show)).await {
+            Ok(rows) => {
+                Observation::PointsAt(self.other_server(&rows, leader).unwrap_or_else(|| name.clone()))
+            }
+            Err(why) => Observation::Failed(format!("TAN0812: could not examine PgBouncer: {why}")),
+        });
+    }
+
+    /// The server of one of the listed databases, if it is not the primary.
+    fn other_server(&self, rows: &[SimpleQueryMessage], leader: &Address) -> Option<String> {
+        for row in rows {
+            let SimpleQueryMessage::Row(row) = row else { continue };
+            let field = |name: &str| row.try_get(name).ok().flatten().unwrap_or_default();
+            let is_primary = field("host") == leader.host && field("port") == leader.port.to_string();
+            if !is_primary && self.pgbouncer.databases.contains_key(field("name")) {
+                return Some(format!("{}:{}", field("host"), field("port")));
+            }
+        }
+        None
     }
 
     /// Resumes without a primary. Clearing `target` prevents another pause until there has been a new primary.
@@ -121,7 +164,7 @@ impl PgBouncerController {
             let console = self.pgbouncer.console.clone();
             // PAUSE waits for transactions, so only `hold_s` limits it. The connection must stay open,
             // because PgBouncer cancels an unfinished PAUSE when its client disconnects.
-            pauses.spawn(async move { commands(&console, &[format!("PAUSE{what}")]).await });
+            pauses.spawn(async move { commands(&console, &[format!("PAUSE{what}")]).await.map(drop) });
         }
         self.paused = true;
         PauseState { pauses, until: Instant::now() + Duration::from_secs(self.pgbouncer.hold_s) }
@@ -167,12 +210,12 @@ fn targets(pgbouncer: &PgBouncer) -> Vec<String> {
     pgbouncer.databases.keys().map(|name| format!(" {}", escape_identifier(name))).collect()
 }
 
-async fn with_command_timeout(done: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+async fn with_command_timeout<T>(done: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     timeout(COMMAND_LIMIT, done).await.map_err(|_| "the console command timed out".to_string())?
 }
 
-/// Runs console commands in order. A RESUME that finds nothing paused counts as a success.
-async fn commands(console: &str, all: &[String]) -> Result<(), String> {
+/// Runs console commands in order, and returns the last result. A RESUME that finds nothing paused counts as a success.
+async fn commands(console: &str, all: &[String]) -> Result<Vec<SimpleQueryMessage>, String> {
     let mut config: tokio_postgres::Config =
         console.parse().map_err(|_| "pgbouncer.console is not a valid connection string")?;
     config.dbname("pgbouncer").connect_timeout(COMMAND_LIMIT);
@@ -180,11 +223,11 @@ async fn commands(console: &str, all: &[String]) -> Result<(), String> {
         |e: tokio_postgres::Error| e.as_db_error().map_or_else(|| e.to_string(), |e| e.message().to_string());
     let (client, connection) = config.connect(NoTls).await.map_err(words)?;
     let talk = tokio::spawn(connection);
-    let mut said = Ok(());
+    let mut said = Ok(Vec::new());
     for text in all {
         said = match client.simple_query(text).await.map_err(words) {
-            Err(why) if text.starts_with("RESUME") && why.contains("not paused") => Ok(()),
-            other => other.map(drop),
+            Err(why) if text.starts_with("RESUME") && why.contains("not paused") => Ok(Vec::new()),
+            other => other,
         };
         if said.is_err() {
             break;

@@ -31,6 +31,8 @@ pub enum ClientSignal {
     Heartbeat = 256,
     /// Disconnect now, because the cluster has discarded commits.
     HistoryChanged = 512,
+    /// Check whether the client's host still acknowledges TCP segments.
+    CheckClient = 1024,
     /// Poll again, because something that the client waits for may be ready.
     Wake = 8,
 }

@@ -182,6 +182,28 @@ impl ClientContext {
         }
     }
 
+    /// Tells the clients that have long kept a server, and perhaps locks, to check that their own host is reachable.
+    pub fn check_clients(&self) {
+        const QUIET: Duration = Duration::from_secs(15);
+        let now = self.pooler.now.get();
+        for entry in self.clients.borrow().values() {
+            if entry.info.server.get() != 0 && now >= entry.info.requested.get() + QUIET {
+                entry.control.give(ClientSignal::CheckClient);
+            }
+        }
+    }
+
+    /// Disconnects the clients of a virtual IP that has left this host, so that none of their transactions begins.
+    pub fn end_stranded(&self) {
+        let mut verdicts = std::collections::BTreeMap::new();
+        for entry in self.clients.borrow().values() {
+            let Some(local) = entry.info.addresses.1 else { continue };
+            if *verdicts.entry(local).or_insert_with(|| liveness::is_address_gone(local)) {
+                entry.control.give(ClientSignal::End);
+            }
+        }
+    }
+
     /// Sends the heartbeat signal to clients that may be waiting, if they asked for heartbeats or the proxy
     /// is cut off from the cluster.
     pub fn send_heartbeats(&self) {

@@ -24,6 +24,10 @@ impl Client {
             self.send_diagnostic(cx, &history_changed());
             return Err(SessionEnd);
         }
+        if self.control.take(ClientSignal::CheckClient) && self.socket.stream().is_client_dead() {
+            tracing::info!(client = self.info.id, "disconnecting a client whose host has stopped responding");
+            return Err(SessionEnd);
+        }
         self.leaving |= self.control.take(ClientSignal::Drain);
         if self.control.take(ClientSignal::ServerDemoted) {
             let kept = |s: &PooledServer| {

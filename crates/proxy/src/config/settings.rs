@@ -164,8 +164,8 @@ section! {
         last_insert as "last_insert_s": Option<Duration> = Some(Duration::from_millis(250));
         /// Reads the definitions of functions, to preserve the session state that they create. It applies to new clients.
         track_functions: bool = true;
-        /// Read-only clients avoid standbys that lag by more than this many milliseconds.
-        lag_ms_max: u64 = 10_000 => show();
+        /// Read-only clients avoid standbys that lag by more than this many milliseconds. The cluster's value also applies to HAProxy and DNS.
+        lag_ms_max: u64 = route::readable::LAG_MS_MAX => show();
         /// With `strict`, a statement goes to the primary only while a lease confirms that it is still the primary.
         read_consistency: ReadConsistency = ReadConsistency::Relaxed => show();
         /// Number of connections that a pool with clients keeps open to each standby, for use after a failover.

@@ -1,4 +1,4 @@
-//! Distinguishes a server whose host has vanished from one that is alive but not reading.
+//! Distinguishes a server or client whose host has vanished from one that is alive but not reading.
 //!
 //! `TCP_USER_TIMEOUT` is unsuitable: Linux also applies it while a live peer's receive window stays closed
 //! (tcp(7)), which would abort a COPY that waits for a lock or a disk. Idle connections therefore rely on
@@ -6,6 +6,7 @@
 
 use std::io;
 use std::mem::offset_of;
+use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use nix::sys::socket::getsockopt;
@@ -17,6 +18,7 @@ use tokio::net::TcpStream;
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A host counts as gone only after it has acknowledged nothing for this long.
 const SILENCE_LIMIT: Duration = Duration::from_secs(3);
+const CLIENT_SILENCE_LIMIT: Duration = Duration::from_secs(19);
 /// The number of consecutive unanswered retransmissions or probes, in addition to `SILENCE_LIMIT`, before a
 /// host counts as gone.
 const UNANSWERED_MIN: u8 = 3;
@@ -33,6 +35,33 @@ pub fn keep_alive(socket: &TcpStream) -> io::Result<()> {
         .with_interval(Duration::from_secs(1))
         .with_retries(UNANSWERED_MIN.into());
     SockRef::from(socket).set_tcp_keepalive(&keepalive)
+}
+
+/// Enables the keepalives that a Tanist server uses for its clients. They allow for a lossy link.
+pub fn keep_client_alive(socket: &TcpStream) -> io::Result<()> {
+    let keepalive = TcpKeepalive::new()
+        .with_time(Duration::from_secs(10))
+        .with_interval(Duration::from_secs(1))
+        .with_retries(9);
+    SockRef::from(socket).set_tcp_keepalive(&keepalive)
+}
+
+/// Whether a client's host has ignored data for as long as its keepalives allow. They are not sent while data is in flight.
+pub fn is_client_dead(socket: &TcpStream) -> bool {
+    let Ok(bytes) = getsockopt(socket, TcpInfo) else { return false };
+    let progress = TcpProgress::read(&bytes);
+    progress.is_dead(false) && progress.since_ack >= CLIENT_SILENCE_LIMIT
+}
+
+/// Whether this host has lost the address of a local socket, as it loses a virtual IP. Sends nothing.
+pub fn is_address_gone(mut local: SocketAddr) -> bool {
+    local.set_ip(local.ip().to_canonical());
+    local.set_port(0);
+    // With `ip_nonlocal_bind`, only the second call fails.
+    let probe = UdpSocket::bind(local).and_then(|socket| socket.connect(socket.local_addr()?));
+    probe.is_err_and(|why| {
+        matches!(why.kind(), io::ErrorKind::AddrNotAvailable | io::ErrorKind::NetworkUnreachable)
+    })
 }
 
 /// Whether the peer's host has stopped acknowledging TCP segments. Set `is_suspect` if there are other signs
@@ -78,6 +107,12 @@ impl TcpProgress {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_address_that_the_host_lacks_is_gone() {
+        let all = ["127.0.0.1:6432", "127.0.0.9:6432", "[::ffff:127.0.0.1]:6432", "192.0.2.77:6432"];
+        assert_eq!(all.map(|address| is_address_gone(address.parse().unwrap())), [false, false, false, true]);
+    }
 
     #[test]
     fn host_is_dead_only_after_unanswered_retransmissions_or_probes() {

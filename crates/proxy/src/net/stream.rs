@@ -149,6 +149,12 @@ impl Stream {
         self.tcp().is_some_and(|socket| liveness::is_dead(socket, is_suspect))
     }
 
+    /// Like `is_dead`, with the patience that clients get.
+    #[must_use]
+    pub fn is_client_dead(&self) -> bool {
+        self.tcp().is_some_and(liveness::is_client_dead)
+    }
+
     fn tcp(&self) -> Option<&TcpStream> {
         match self {
             Self::Tcp(s) => Some(s),

@@ -39,6 +39,11 @@ impl Reactor {
     pub fn set_routing(self: &Rc<Self>, routing: Routing) {
         // A new primary may run another version of PostgreSQL, and a login during an upgrade must wait for it.
         let is_new = routing.primary.is_some() && self.served_term.replace(routing.term) != routing.term;
+        // If the same member leads again, its virtual IP is about to return.
+        if is_new && self.served_primary.replace(routing.primary.clone()) != routing.primary {
+            self.term_began.set(Some(Instant::now()));
+            self.frontend.end_stranded();
+        }
         let is_upgrade = |routing: &Routing| routing.handover.as_ref().is_some_and(|to| to.restarts);
         if is_new || is_upgrade(&routing) || is_upgrade(&self.pooler.routing.borrow()) {
             self.pooler.pools().iter().for_each(|pool| pool.share.parameters.clear());

@@ -13,10 +13,10 @@ use cluster::state::Phase;
 use route::cut_off::Contact;
 use route::merge::MergedRoutes;
 
-use super::staleness::Staleness;
 use crate::config::Config;
 use crate::config::settings::FixedServer;
 use crate::config::target::Target;
+use route::readable::Staleness;
 
 /// A pool's requirements for its servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,7 +102,7 @@ pub struct ReadPolicy<'a> {
     pub zone: &'a str,
     /// The servers that the proxy cannot reach.
     pub cut_off: BTreeSet<Rc<str>>,
-    pub staleness: Staleness,
+    pub staleness: Staleness<Instant>,
 }
 
 impl ReadPolicy<'_> {
@@ -135,12 +135,10 @@ impl Routing {
             .filter(|(_, address)| !policy.cut_off.contains(address))
             .collect();
         let standby = |m: &RouteMember| m.role == RouteRole::Standby;
-        let serves = |m: &RouteMember| standby(m) && !m.maintenance && !m.unreachable;
         let mut readable = Vec::new();
         for (m, address) in &reached {
             let is_primary = leader.as_ref().is_some_and(|(name, _)| **name == m.name);
-            let own = || policy.staleness.lag_ms(m, now).filter(|_| serves(m));
-            let lag = if is_primary { Some(0) } else { own() };
+            let lag = if is_primary { Some(0) } else { policy.staleness.lag_ms(m, now) };
             let Some(lag_ms) = lag else { continue };
             readable.push(ReadableServer { address: address.clone(), lag_ms, zone: &m.zone, is_primary });
         }
@@ -155,7 +153,7 @@ impl Routing {
             readers: readers(&readable, policy, merged.handing_over),
             standbys: reached
                 .iter()
-                .filter(|(m, _)| m.streaming && serves(m))
+                .filter(|(m, _)| m.streaming && m.is_serving_standby())
                 .map(|(_, a)| a.clone())
                 .collect(),
             successors: reached

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::proxies::ProxyStatus;
+use api::routers::RouterStatus;
 use api::routes::{DrainAck, Routes};
 use bytes::Bytes;
 use cluster::{NodeId, Term};
@@ -160,6 +161,11 @@ impl TopologySubscriber {
     /// Sends the proxy's status to the agents.
     pub fn set_presence(&self, presence: &ProxyStatus) {
         self.presence.send_replace(Bytes::from(presence.to_bytes()));
+    }
+
+    /// Sends the status of the routers that `tanist steer` updates, in place of a proxy's.
+    pub fn set_routers(&self, routers: &[RouterStatus]) {
+        self.presence.send_replace(Bytes::from(RouterStatus::list_to_bytes(routers)));
     }
 
     /// Repeats the last status, marked as that of a proxy that shuts down.

@@ -183,6 +183,7 @@ fn start_agent(dir: &Path, postgres_port: u16) -> (Runtime, String) {
         }],
         openings: vec![TermOpening { term: 1, timeline: 1, next_xid: Some(3), survives: true }],
         lossy_term: None,
+        lag_ms_max: None,
     };
     let body = bytes::Bytes::from(routes.to_bytes());
     subscribers.publish(body.clone(), true);

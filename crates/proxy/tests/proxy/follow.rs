@@ -124,6 +124,7 @@ impl MockAgents {
                 members: self.agents.iter().map(member).collect(),
                 openings: Vec::new(),
                 lossy_term: None,
+                lag_ms_max: None,
             };
             change(&mut routes);
             let (body, subscribers) = (Bytes::from(routes.to_bytes()), agent.subscribers.clone());

@@ -243,7 +243,7 @@ impl RaftNode {
         if ticked.elapsed() >= TICK {
             *ticked = Instant::now();
         }
-        self.machine.lead_for_cut_off_voter(self.state.borrow().leadership.phase != Phase::Open);
+        self.machine.lead_for_cut_off_voter(self.state.borrow().is_electing());
         self.repeat();
     }
 

@@ -26,9 +26,9 @@ const LIBRARIES_LAG_MS_MAX: u64 = 60_000;
 /// for a repair, which the check must notice.
 const ELECTION_PAUSE: Duration = Duration::from_secs(10);
 
-/// The problems with which a member can serve reads, but not writes: a failing `pre_promote` hook, and
-/// `default_transaction_read_only`.
-const BAD_FOR_A_PRIMARY: &[&str] = &["TAN0663", "TAN0781"];
+/// The problems with which a member can serve reads, but not writes: a missing virtual IP, a failing `pre_promote` hook,
+/// and `default_transaction_read_only`.
+const BAD_FOR_A_PRIMARY: &[&str] = &["TAN0523", "TAN0663", "TAN0781"];
 
 pub(super) struct FitnessCheck {
     me: NodeId,

@@ -1,10 +1,17 @@
 //! `export haproxy` and `export pgbouncer`.
 
+use std::net::IpAddr;
+use std::time::Duration;
+
 use anyhow::{Result, anyhow, bail};
 use api::status::Role;
 use api::{Client, Status};
-use integrations::haproxy::{HealthCheck, Listeners};
+use integrations::haproxy::{Conditions, HealthCheck, Listeners};
 use integrations::{Address, Server};
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+const LOOKUP_LIMIT: Duration = Duration::from_secs(3);
 
 #[derive(clap::Args)]
 pub struct HaproxyArgs {
@@ -86,9 +93,40 @@ pub async fn haproxy(client: &Client, args: &HaproxyArgs, json: bool) -> Result<
     }
     let listeners =
         Listeners { write: args.write.clone(), read: args.read.clone(), socket: args.socket.clone() };
-    let text = integrations::haproxy::config(&status.cluster, &servers, &check, &listeners)
+    let conditions = conditions(client, &servers).await;
+    let text = integrations::haproxy::config(&status.cluster, &servers, &check, &listeners, &conditions)
         .map_err(|why| unwritable(&why))?;
     Ok(if json { serde_json::to_string(&text)? } else { text })
+}
+
+/// Assumes that HAProxy's host resolves names as this one does. A token that may not read the settings gets the defaults.
+async fn conditions(client: &Client, servers: &[Server]) -> Conditions {
+    let mut conditions = Conditions { lag_ms_max: api::readable::LAG_MS_MAX, ..Conditions::default() };
+    if let Ok(document) = client.call(api::endpoints::show_settings()).await {
+        conditions.failure_detection_ms = document.failure_detection_ms;
+        conditions.lag_ms_max = document.settings.lag_ms_max().unwrap_or(conditions.lag_ms_max);
+    }
+    let hosts = servers.iter().map(|server| server.postgres.host.as_str());
+    let names: Vec<&str> = hosts.filter(|host| host.parse::<IpAddr>().is_err()).collect();
+    let hosts_file = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
+    conditions.are_names_in_dns = !names.is_empty() && names.iter().all(|name| is_in_dns(name, &hosts_file));
+    for name in names {
+        let Ok(Ok(found)) = timeout(LOOKUP_LIMIT, lookup_host((name, 0))).await else { continue };
+        let address = found.map(|at| at.ip()).find(|ip| integrations::dns::is_routable(*ip));
+        conditions.addresses.extend(address.map(|ip| (name.to_string(), ip)));
+    }
+    conditions
+}
+
+/// A loopback entry in `hosts_file` is this host's own, which says nothing about other hosts.
+fn is_in_dns(name: &str, hosts_file: &str) -> bool {
+    let defines = |line: &str| {
+        let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
+        let is_remote =
+            words.next().and_then(|ip| ip.parse::<IpAddr>().ok()).is_some_and(|ip| !ip.is_loopback());
+        is_remote && words.any(|word| word.eq_ignore_ascii_case(name))
+    };
+    name.contains('.') && !hosts_file.lines().any(defines)
 }
 
 pub async fn pgbouncer(client: &Client, json: bool) -> Result<String> {
@@ -112,6 +150,13 @@ pub async fn pgbouncer(client: &Client, json: bool) -> Result<String> {
 mod tests {
     use super::*;
     use api::status::MemberStatus;
+
+    #[test]
+    fn only_qualified_names_that_the_hosts_file_lacks_count_as_in_dns() {
+        let file = "127.0.1.1 db1.example.com\n10.0.0.2 db2.example.com db2 # db3.example.com\n";
+        let names = ["db1.example.com", "db2.example.com", "db3.example.com", "db4"];
+        assert_eq!(names.map(|name| is_in_dns(name, file)), [true, false, true, false]);
+    }
 
     #[test]
     fn loopback_agent_address_is_used_for_health_checks_only_if_postgres_is_on_loopback() {

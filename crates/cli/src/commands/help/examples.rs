@@ -22,6 +22,8 @@ pub const EXAMPLES: &[(&str, &str)] = &[
     ("List the problems with their subjects", "tanist problem list"),
     ("Accept that one role commits asynchronously", "tanist problem accept TAN0760 role:metrics"),
     ("Report that role again", "tanist problem reopen TAN0760 role:metrics"),
+    ("Show where each router points", "tanist router list"),
+    ("Stop reporting a retired host", "tanist router forget app1"),
     ("Test the notifications", "tanist notify"),
     ("Print the dashboard once", "tanist top --once"),
     ("Show the end of both logs", "tanist logs"),

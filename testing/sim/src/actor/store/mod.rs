@@ -240,6 +240,7 @@ pub fn kind_of(change: &Change) -> &'static str {
         Change::UnscheduleTask { .. } => "unplan",
         Change::RunScheduledTask { .. } => "carry-out",
         Change::CreateToken { .. } | Change::RevokeToken { .. } => "token",
+        Change::AddRouter { .. } | Change::ForgetRouters { .. } => "router",
         Change::Requested { .. } | Change::ClientsDisconnected { .. } => "requested",
         Change::Invite { .. } => "invite",
         Change::Redeem { .. } => "redeem",

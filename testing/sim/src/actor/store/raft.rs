@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use cluster::command::{Change, Command};
 use cluster::raft_voters::{VoterChange as Voting, next_change};
-use cluster::state::Phase;
 use cluster::{ClusterState, Term};
 use consensus::{HardState, MemoryLog, Message, RaftMachine, RaftTiming, ReadId, Snapshot, Voters};
 use failover::ControllerEvent;
@@ -141,7 +140,7 @@ impl World {
         }
         self.raft_drain_inbox(at);
         self.raft_with(at, RaftMachine::tick);
-        let is_electing = self.peer(at).state.leadership.phase != Phase::Open;
+        let is_electing = self.peer(at).state.is_electing();
         self.raft_with(at, |machine| machine.lead_for_cut_off_voter(is_electing));
         self.raft_repeat(at);
         self.raft_sync_voters(at);

@@ -1,54 +1,83 @@
-//! Bounds the lag of a standby that has stopped streaming.
+//! The rule that says which standbys may serve reads, for the proxy and for every other router.
 //!
 //! At the start of a term, no standby streams from the new primary yet. A standby's data is then as old as
-//! its reported lag plus the time since it last streamed. It keeps serving reads within the pool's limit, so
+//! its reported lag plus the time since it last streamed. It keeps serving reads within the limit, so
 //! that a failover does not interrupt them.
 
-use std::collections::BTreeMap;
-use std::time::Instant;
+use alloc::collections::BTreeMap;
+use core::ops::Sub;
+use core::time::Duration;
 
-use api::routes::{RouteMember, RouteRole};
 use cluster::NodeId;
 
-/// When each standby was last seen to stream.
-#[derive(Clone, Debug, Default)]
-pub struct Staleness(BTreeMap<NodeId, Instant>);
+use crate::routes::{RouteMember, RouteRole};
 
-impl Staleness {
+/// The default of the proxy setting `pool.lag_ms_max`.
+pub const LAG_MS_MAX: u64 = 10_000;
+
+/// When each standby was last seen to stream, in points of time of type `T`.
+#[derive(Clone, Debug)]
+pub struct Staleness<T>(BTreeMap<NodeId, T>);
+
+impl<T> Default for Staleness<T> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl<T: Copy + Sub<Output = Duration>> Staleness<T> {
     /// Records which standbys are streaming, and forgets members that are no longer standbys.
-    pub fn note(&mut self, members: &[RouteMember], now: Instant) {
+    pub fn note(&mut self, members: &[RouteMember], now: T) {
         self.0.retain(|name, _| members.iter().any(|m| m.name == *name && m.role == RouteRole::Standby));
         for m in members.iter().filter(|m| m.streaming && m.role == RouteRole::Standby) {
             self.0.insert(m.name.clone(), now);
         }
     }
 
-    /// The maximum age of a standby's data; `None` if unknown.
+    /// The maximum age of a standby's data; `None` if that is unknown, or if the member may serve no reads.
     #[must_use]
-    pub fn lag_ms(&self, m: &RouteMember, now: Instant) -> Option<u64> {
+    pub fn lag_ms(&self, m: &RouteMember, now: T) -> Option<u64> {
+        if !m.is_serving_standby() {
+            return None;
+        }
         let own = m.replay_lag_ms?;
         if m.streaming {
             return Some(own);
         }
-        let since = now.saturating_duration_since(*self.0.get(&m.name)?);
+        let since = now - *self.0.get(&m.name)?;
         Some(own.saturating_add(u64::try_from(since.as_millis()).unwrap_or(u64::MAX)))
+    }
+
+    /// Whether the member may serve reads under this limit, or else under the default.
+    #[must_use]
+    pub fn is_readable(&self, m: &RouteMember, lag_ms_max: Option<u64>, now: T) -> bool {
+        self.lag_ms(m, now).is_some_and(|lag| lag <= lag_ms_max.unwrap_or(LAG_MS_MAX))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::fixtures::member;
-    use std::time::Duration;
 
     fn standby(streaming: bool, lag: Option<u64>) -> RouteMember {
-        RouteMember { streaming, replay_lag_ms: lag, ..member("n2", RouteRole::Standby, "", 0) }
+        RouteMember {
+            name: NodeId::new("n2").unwrap(),
+            postgres: "n2".into(),
+            agent: "n2".into(),
+            zone: "a".into(),
+            role: RouteRole::Standby,
+            streaming,
+            replay_lag_ms: lag,
+            lag_bytes: None,
+            maintenance: false,
+            unreachable: false,
+        }
     }
 
     #[test]
     fn lag_grows_from_the_last_time_a_standby_streamed() {
-        let (mut staleness, start) = (Staleness::default(), Instant::now());
-        let at = |ms| start + Duration::from_millis(ms);
+        let mut staleness = Staleness::default();
+        let at = Duration::from_millis;
         assert_eq!(staleness.lag_ms(&standby(false, Some(0)), at(0)), None, "it never streamed");
         assert_eq!(staleness.lag_ms(&standby(true, Some(70)), at(0)), Some(70));
         staleness.note(&[standby(true, Some(70))], at(0));
