@@ -2,7 +2,7 @@
 # The longer scripts are in tools/.
 
 # soak-fuzz is last, because it saves a failing input in the work tree, after which nothing is recorded.
-SOAK = soak-simulator soak-conformance soak-proxy soak-applications soak-versions soak-newest soak-debian soak-e2e soak-life soak-guides soak-containers soak-rds soak-packages soak-fuzz
+SOAK = soak-simulator soak-conformance soak-proxy soak-applications soak-versions soak-newest soak-debian soak-e2e soak-life soak-routers soak-guides soak-containers soak-rds soak-packages soak-fuzz
 # Each of these runs the recipe run-TARGET, and records the result in docs/internals/soak.md.
 RECORDED = $(SOAK) test-kubernetes test-arm64
 
@@ -111,6 +111,9 @@ run-soak-e2e: ## run the slow end-to-end tests
 	@$(SOAK_STEP)
 
 run-soak-life: ## take three clusters through 100 operations and faults, and 12 years
+	@$(SOAK_STEP)
+
+run-soak-routers: ## take every router through the whole table of events, with HAProxy 2.6 and 3 (root)
 	@$(SOAK_STEP)
 
 run-soak-guides: ## run the slow guides of the manual

@@ -187,6 +187,16 @@ def soak_life() -> list[Job]:
     return jobs
 
 
+def routers(*options: str) -> list[str]:
+    return ["tools/routers", "--binary", str(TARGET / "debug/tanist"), *options]
+
+
+def soak_routers() -> list[Job]:
+    (debian,) = lines_of(["tools/debian", "unstable"])
+    versions = {"the installed HAProxy": "haproxy", "the newest HAProxy": f"{debian}/tanist/bin/haproxy"}
+    return [Job("soak-routers", name, routers("--all", "--haproxy", program)) for name, program in versions.items()]
+
+
 def listed_by(step: str, tool: str, *options: str) -> list[Job]:
     command = [f"tools/{tool}", *options]
     listing = [*command, "--names"]
@@ -216,6 +226,7 @@ STEPS: dict[str, Callable[[], list[Job]]] = {
     "e2e": lambda: end_to_end("e2e", lambda name: not name.startswith(("failover::", "upgrade::"))),
     "differential": differential,
     "drivers": lambda: scripts("drivers", "tools/drivers", "tools/patroni-api"),
+    "routers": lambda: [Job("routers", "tools/routers", routers())],
     "rds": lambda: listed_by("rds", "rds"),
     "dashboard": lambda: scripts("dashboard", "tools/dashboard"),
     "handbook": lambda: listed_by("handbook", "handbook"),
@@ -226,6 +237,7 @@ STEPS: dict[str, Callable[[], list[Job]]] = {
     "soak-newest": newest,
     "soak-e2e": lambda: e2e_jobs("soak-e2e", "::soak_", "--skip=life::", "--skip=_on_19"),
     "soak-life": soak_life,
+    "soak-routers": soak_routers,
     "soak-guides": lambda: listed_by("soak-guides", "handbook", "--soak"),
     "soak-rds": lambda: listed_by("soak-rds", "rds", "--soak"),
 }
