@@ -46,8 +46,11 @@ pub struct Conditions {
 const CHECK_INTERVAL_MS_MIN: u64 = 400;
 const CHECK_INTERVAL_MS_MAX: u64 = 1000;
 /// Ends a connection whose data has been ignored for this long. Nothing else does after a reload, because the former
-/// process runs no checks. A server does not inherit it from `default-server`.
-const USER_TIMEOUT: &str = "tcp-ut 20s";
+/// process runs no checks. Linux may notice only at the next retransmission, which is due after 13 s and after 27 s.
+/// A server does not inherit this from `default-server`.
+const USER_TIMEOUT: &str = "tcp-ut 12s";
+/// The same for a client of the write port, whose locks must not outlast it. It allows for all keepalives.
+const WRITER_TIMEOUT: &str = "tcp-ut 20s";
 
 /// Validates a section or server name. HAProxy has no way to quote other characters.
 pub fn check_name(name: &str) -> Result<(), String> {
@@ -152,9 +155,9 @@ impl Export<'_> {
             Purpose::Write => (write.clone(), "first", write_interval_ms),
             Purpose::Read => (format!("{}_read", self.cluster), "leastconn", CHECK_INTERVAL_MS_MAX),
         };
-        // A writer's locks must not outlast it, but a reader may take its time over a result.
+        // A reader may take its time over a result.
         let bind =
-            if purpose == Purpose::Write { format!("{bind} {USER_TIMEOUT}") } else { bind.to_string() };
+            if purpose == Purpose::Write { format!("{bind} {WRITER_TIMEOUT}") } else { bind.to_string() };
         let mut out =
             format!("\nlisten {name}\n    bind {bind}\n    mode tcp\n    balance {balance}\n{CONNECTIONS}");
         out +=
