@@ -100,7 +100,9 @@ def routers_restart(site: Installation, _: Clients) -> None:
     site.tanist("router", "forget", "lb")
     wait_until(lambda: not any(router["name"] == "lb" for router in site.status()["routers"]), "lb to be forgotten")
     site.switch_over(site.standby())
-    for name in reversed(routers):
+    site.start("steer")
+    wait_until(lambda: f"host={site.primary()}." in Path("tanist.ini").read_text(), "PgBouncer's file")
+    for name in routers[1:]:
         site.start(name)
 
 

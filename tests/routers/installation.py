@@ -6,6 +6,7 @@ beside a caching resolver. The members know each other from a hosts file, and al
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import time
@@ -162,7 +163,10 @@ class Installation:
         home.mkdir()
         self.on(name, self.binary, *how, "--address", address, "--dir", home / "etc", "--data-dir", home / "data",
                 "--pg-bin", machine.bin_dir())
-        with open(home / "etc/tanist.toml", "a") as config:
+        file = home / "etc/tanist.toml"
+        wildcards = iter(["*", "::"])  # for PostgreSQL, and for the proxy
+        file.write_text(re.sub(r"(?m)^listen = \[.*", lambda _: f'listen = ["{next(wildcards)}"]', file.read_text()))
+        with open(file, "a") as config:
             config.write(f'\n[virtual_ip]\ninterface = "eth0"\naddresses = ["{self.virtual_ip}/24", "{VIRTUAL_IPV6}/64"]\n')
             config.write("\n[first_start]\nmemory_mb = 0\nwal_volume_mb = 0\n")
         self.start(name, *self.prefix(name), "unshare", "--pid", "--ipc", "--kill-child", "--mount-proc",

@@ -46,11 +46,8 @@ pub struct Conditions {
 const CHECK_INTERVAL_MS_MIN: u64 = 400;
 const CHECK_INTERVAL_MS_MAX: u64 = 1000;
 /// Ends a connection whose data has been ignored for this long. Nothing else does after a reload, because the former
-/// process runs no checks. Linux may notice only at the next retransmission, which is due after 13 s and after 27 s.
-/// A server does not inherit this from `default-server`.
-const USER_TIMEOUT: &str = "tcp-ut 12s";
-/// The same for a client of the write port, whose locks must not outlast it. It allows for all keepalives.
-const WRITER_TIMEOUT: &str = "tcp-ut 20s";
+/// process runs no checks. A server does not inherit it from `default-server`.
+const USER_TIMEOUT: &str = "tcp-ut 20s";
 
 /// Validates a section or server name. HAProxy has no way to quote other characters.
 pub fn check_name(name: &str) -> Result<(), String> {
@@ -155,9 +152,9 @@ impl Export<'_> {
             Purpose::Write => (write.clone(), "first", write_interval_ms),
             Purpose::Read => (format!("{}_read", self.cluster), "leastconn", CHECK_INTERVAL_MS_MAX),
         };
-        // A reader may take its time over a result.
+        // A writer's locks must not outlast it, but a reader may take its time over a result.
         let bind =
-            if purpose == Purpose::Write { format!("{bind} {WRITER_TIMEOUT}") } else { bind.to_string() };
+            if purpose == Purpose::Write { format!("{bind} {USER_TIMEOUT}") } else { bind.to_string() };
         let mut out =
             format!("\nlisten {name}\n    bind {bind}\n    mode tcp\n    balance {balance}\n{CONNECTIONS}");
         out +=
@@ -185,14 +182,14 @@ impl Export<'_> {
                 out,
                 "    server {} {} check{port} {USER_TIMEOUT}{}",
                 server.name,
-                server.postgres,
+                self.target(server),
                 self.resolution(server)
             );
         }
         if purpose == Purpose::Read {
             out += "    # Read-only clients use the primary while no standby is available.\n";
             for server in self.servers {
-                let Server { name, postgres, .. } = server;
+                let (name, postgres) = (&server.name, self.target(server));
                 let resolution = self.resolution(server);
                 let _ = writeln!(
                     out,
@@ -203,13 +200,28 @@ impl Export<'_> {
         out
     }
 
+    /// HAProxy ignores `tcp-ut` for a server whose address family it does not know while it reads the line.
+    fn target(&self, server: &Server) -> String {
+        let Server { postgres, .. } = server;
+        if postgres.host.parse::<IpAddr>().is_ok() {
+            return postgres.to_string();
+        }
+        format!("{}@{postgres}", self.family(&postgres.host))
+    }
+
+    /// If this name could not be resolved, it is assumed to be like the others.
+    fn family(&self, name: &str) -> &'static str {
+        let all = &self.conditions.addresses;
+        if all.get(name).or(all.values().next()).is_some_and(IpAddr::is_ipv6) { "ipv6" } else { "ipv4" }
+    }
+
     /// The options with which HAProxy finds a server whose name it could not resolve at its start.
     fn resolution(&self, server: &Server) -> String {
         let host = &server.postgres.host;
         let address = self.conditions.addresses.get(host);
         let mut options = address.map_or(String::new(), |ip| format!(" init-addr last,libc,{ip}"));
         if self.conditions.are_names_in_dns && host.parse::<IpAddr>().is_err() {
-            let family = if address.is_some_and(IpAddr::is_ipv6) { "ipv6" } else { "ipv4" };
+            let family = self.family(host);
             let _ = write!(
                 options,
                 " resolvers {}_dns resolve-prefer {family} resolve-opts allow-dup-ip",

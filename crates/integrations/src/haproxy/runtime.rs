@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio::time::timeout;
 
-use super::{CHECK_INTERVAL_MS_MIN, USER_TIMEOUT, server_options};
+use super::{CHECK_INTERVAL_MS_MIN, server_options};
 use crate::Address;
 use crate::steer::{IntegrationHandle, Observation, Topology};
 
@@ -128,7 +128,7 @@ impl HaproxyController {
         Ok(())
     }
 
-    /// The server is lost at HAProxy's next reload, and is then added again.
+    /// The server is lost at HAProxy's next reload, and is then added again. It cannot have `tcp-ut`.
     async fn add(&self, name: &str, address: &Address, check_port: u16) -> Result<(), SteerError> {
         let found = timeout(ANSWER_LIMIT, lookup_host((address.host.as_str(), address.port))).await;
         let Some(at) = found.ok().and_then(|found| found.ok()?.next()) else {
@@ -140,7 +140,7 @@ impl HaproxyController {
         let port = if check_port == 0 { String::new() } else { format!(" port {check_port}") };
         let options = server_options(CHECK_INTERVAL_MS_MIN);
         let answer =
-            self.send(&format!("add server {server} {at} check{port} {options} {USER_TIMEOUT}")).await?;
+            self.send(&format!("add server {server} {at} check{port} {options}")).await?;
         let enabled = self.run(&format!("enable health {server}; enable server {server}")).await;
         enabled.map_err(|_| SteerError::Rejected(answer))?;
         tracing::warn!(%server, "added the primary to HAProxy; export its configuration again");
