@@ -22,7 +22,7 @@ def must_keep_its_word(shop, primary):
 
 
 def a_lost_primary_is_followed_by_the_best_replica_fenced_and_replaced(stage):
-    shop = Observed(stage, f"--fence-group {HOME}=sg-fence --loss-bound 2m", far=True)
+    shop = Observed(stage, f"--fence-group {HOME}=sg-fence --loss-bound 2m --patience 2s", far=True)
     fake = shop.fake
     wait_until("a replica for readers", lambda: shop.sql("SELECT pg_is_in_recovery()", port=shop.read_port)[0][0])
     assert shop.sql("SELECT current_user", user="master", password="master-password") == [("master",)]
@@ -65,7 +65,7 @@ def a_multi_az_failover_is_left_to_rds_and_a_rehearsal_loses_nothing(stage):
 
 
 def nothing_is_promoted_over_a_primary_that_lives_or_beyond_the_bound(stage):
-    shop = Observed(stage, "--gone-after 5s --loss-bound 9s")
+    shop = Observed(stage, "--gone-after 5s --loss-bound 9s --patience 2s")
     fake = shop.fake
     for name in ["o1", "o2"]:
         fake.fault("silence", ["shop", f"observer {name}"])
@@ -78,7 +78,7 @@ def nothing_is_promoted_over_a_primary_that_lives_or_beyond_the_bound(stage):
     fake.fault("cut-replication", "near")
     shop.complains("no read replica is within the loss bound")
     shop.writes_flow(100)
-    fake.fault("crash", "shop")
+    fake.fault("lose-host", "shop")
     shop.waits("exceeds the loss bound of 9 s")
     stage.refuses("failover --yes", "TAN0922")
     assert not shop.promoted()
@@ -88,7 +88,7 @@ def nothing_is_promoted_over_a_primary_that_lives_or_beyond_the_bound(stage):
 
 
 def a_region_goes_with_its_api_and_an_observer(stage):
-    shop = Observed(stage, far=True)
+    shop = Observed(stage, "--patience 2s", far=True)
     shop.fake.fault("lose-answer", "PromoteReadReplica")
     shop.stop("o1")
     for fault, what in [("region-silent", HOME), ("lose-host", "shop")]:
@@ -104,17 +104,17 @@ def a_region_goes_with_its_api_and_an_observer(stage):
 
 
 def a_refused_promotion_leaves_the_way_back_open(stage):
-    shop = Observed(stage)
+    shop = Observed(stage, "--patience 2s")
     shop.fake.fault("deny", "PromoteReadReplica")
-    shop.fake.fault("crash", "shop")
+    shop.fake.fault("lose-host", "shop")
     shop.until("the refusal", lambda s: "Allow rds:PromoteReadReplica" in s["why"])
-    shop.fake.fault("restart", "shop")
+    shop.fake.fault("restore-host", "shop")
     shop.led_by("shop")
     assert not shop.fake.calls("Modify") and shop.lost_seconds("shop") is None
 
 
 def a_promotion_outlives_all_observers(stage):
-    shop = Observed(stage)
+    shop = Observed(stage, "--patience 2s")
     shop.fake.timings(modify_ms=8000)
     shop.fake.fault("lose-host", "shop")
     wait_until("the order", shop.promoted)
@@ -127,7 +127,7 @@ def a_promotion_outlives_all_observers(stage):
 
 
 def a_reboot_that_shows_late_and_a_slow_api_mislead_nobody(stage):
-    shop = Observed(stage)
+    shop = Observed(stage, "--patience 2s")
     stage.create("shop-t3")
     shop.fake.settle()
     shop.fake.timings(reboot_ms=7000)
@@ -166,7 +166,7 @@ def observers_may_agree_in_an_etcd(stage):
     url, peers = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
     stage.start("etcd", "etcd", "--listen-client-urls", url, "--advertise-client-urls", url, "--listen-peer-urls", peers)
     wait_until("etcd", lambda: "ready to serve" in (stage.dir / "etcd.log").read_text())
-    shop = Observed(stage, f"--store etcd={url}")
+    shop = Observed(stage, f"--store etcd={url} --patience 2s")
     shop.fake.fault("lose-host", "shop")
     shop.led_by("near")
     assert shop.promoted() == ["near"]
@@ -187,8 +187,11 @@ def troubles_of_observers_cost_no_write(stage):
     shop.complains("o3 is unreachable")
     shop.writes_flow(200)
     assert shop.status()["term"] == 1
-    # Now the one that is left can't know that the others have not promoted.
     shop.stop("o2")
+    shop.complains("cannot reach a majority")
+    shop.writes_flow(200)
+    # Now the one that is left can't know that the others have not promoted.
+    shop.fake.fault("cut-replication", "near")
     wait_until("clients to be held", lambda: time.time() - max([*shop.acknowledged.values()]) > 3)
     shop.start("o2")
     shop.led_by("shop")
@@ -224,7 +227,7 @@ def a_backup_and_staging_instances_cause_no_promotion(stage):
 
 
 def unreadable_events_neither_end_a_backup_nor_block_a_failover(stage):
-    shop = Observed(stage)
+    shop = Observed(stage, "--patience 2s")
     fake = shop.fake
     fake.timings(backup_ms=20_000)
     fake.fault("status", ["shop", "available"])

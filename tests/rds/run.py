@@ -9,6 +9,7 @@ from pathlib import Path
 
 import failovers
 import moto_verbs
+import routine
 import verbs
 from stage import CHECKOUT, Stage
 
@@ -34,10 +35,11 @@ def main():
     options.add_argument("--names", dest="only_names", action="store_true", help="print their names instead")
     args = options.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    usual = verbs.STORIES + moto_verbs.STORIES + failovers.STORIES
-    stories = failovers.LONG_STORIES if args.soak else usual
+    usual = verbs.STORIES + moto_verbs.STORIES + failovers.STORIES + routine.STORIES
+    long = failovers.LONG_STORIES + routine.LONG_STORIES
+    stories = long if args.soak else usual
     if args.names:
-        stories = [story for name in args.names for story in usual + failovers.LONG_STORIES if name in story.__name__]
+        stories = [story for name in args.names for story in usual + long if name in story.__name__]
     if args.only_names:
         return print(*(story.__name__ for story in stories), sep="\n")
     passed = sum(passes(story, args.binary.resolve()) for story in stories)

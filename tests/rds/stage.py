@@ -64,6 +64,7 @@ class Stage(contextlib.ExitStack):
     def __init__(self, binary):
         super().__init__()
         self.binary, self.port = binary, free_port()
+        self.fake_options = []
         self.url = f"http://127.0.0.1:{self.port}"
         self.env = os.environ | {"AWS_ENDPOINT_URL": self.url}
         self.dir = Path(tempfile.mkdtemp(dir="/var/tmp", prefix="tanist-rds."))
@@ -113,7 +114,7 @@ class Fake:
     def __init__(self, stage, **primary):
         self.stage = stage
         programs = max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), key=lambda p: float(p.parts[4])).parent
-        stage.start("fake", CHECKOUT / "target/debug/fake-aws", "--port", stage.port, "--pg-bin", programs)
+        stage.start("fake", CHECKOUT / "target/debug/fake-aws", "--port", stage.port, "--pg-bin", programs, *stage.fake_options)
         self.roots = wait_until("the fake", lambda: (stage.dir / "fake.log").read_text().partition("PGSSLROOTCERT=")[2].strip())
         stage.create("shop", EnableIAMDatabaseAuthentication=True, **primary)
         self.settle()
@@ -136,7 +137,8 @@ class Fake:
 
     def calls(self, action=""):
         """Those that ask for a change, accepted or not."""
-        return [c for c in json.loads(http(f"{self.stage.url}/fake/calls")) if c["action"].startswith(action)]
+        calls = json.loads(http(f"{self.stage.url}/fake/calls"))
+        return [c for c in calls if c["action"].startswith(action) and not c["identifier"].endswith("-permission-check")]
 
     def sql(self, name, statement):
         return sql(statement, host=self.instances()[name]["directory"], user="rdsadmin")

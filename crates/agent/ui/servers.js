@@ -67,7 +67,8 @@ function policy(p) {
   return listed([
     ["Maximum data loss (RPO)", lasted(p.loss_bound_ms)],
     ["Failure detection timeout", lasted(p.gone_after_ms)],
-    ["Multi-AZ failover timeout", lasted(p.patience_ms)],
+    ["Wait for recovery", lasted(p.patience_ms)],
+    ["Promotion", p.manual_promotion ? "manual" : "automatic"],
   ]);
 }
 

@@ -36,6 +36,7 @@ pub(crate) fn describe(observed: &Observed<'_>, node: &NodeId, m: &Member) -> Me
     let upstream = server.and_then(|s| s.upstream.as_ref()).filter(|up| !state.is_led_by(up));
     let tags = m.tags.named().into_iter().map(|(name, value)| (name.to_string(), value)).collect();
     MemberStatus {
+        rds_instance: None,
         name: node.to_string(),
         role,
         state: activity(m, report, leads),

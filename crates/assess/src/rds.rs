@@ -23,8 +23,10 @@ pub(crate) fn complete(status: &mut Status, observers: &Observers<'_>) {
         Phase::Revoking => None,
     };
     status.leader = leader.map(ToString::to_string);
-    status.writable =
-        phase == Phase::Open && observers.writes(&fleet.primary) && observers.may_route_to_primary();
+    status.writable = phase == Phase::Open
+        && observers.writes(&fleet.primary)
+        && !is_read_only(observers)
+        && observers.may_route_to_primary();
     status.waiting = observers.heard.values().find_map(|(observation, _)| observation.waiting.clone());
     status.rds = Some(fleet.policy.clone());
     if status.writable {
@@ -38,12 +40,7 @@ pub(crate) fn problems(observed: &Observed<'_>, status: &Status) -> Vec<Problem>
     let Some(observers) = &Observers::of(observed.state, observed.reports) else { return Vec::new() };
     let mut all = observer_problems(observers);
     if !status.writable {
-        let advice = "check what the observers are waiting for, and run 'tanist rds events'; 'tanist failover --dry-run' shows the possible data loss of a promotion";
-        all.push(Problem::new(
-            "TAN0610",
-            "the observers cannot confirm that the primary accepts writes",
-            advice,
-        ));
+        all.push(not_writable(observers));
     } else if status.outlook.successor.is_none() {
         let advice = "check 'tanist rds replica list' and 'tanist rds metrics', or add a replica with 'tanist rds replica create'";
         all.push(Problem::new("TAN0922", "no read replica is within the loss bound and available", advice));
@@ -53,6 +50,27 @@ pub(crate) fn problems(observed: &Observed<'_>, status: &Status) -> Vec<Problem>
     }
     all.extend(default_parameters(observers));
     all
+}
+
+fn is_read_only(observers: &Observers<'_>) -> bool {
+    observers.answer(&observers.fleet.primary).is_some_and(|(answer, _)| answer.is_read_only)
+}
+
+fn not_writable(observers: &Observers<'_>) -> Problem {
+    if is_read_only(observers) {
+        let what = format!("{} is read-only", observers.fleet.primary);
+        let advice =
+            "wait if a blue/green switchover is running; otherwise reset default_transaction_read_only";
+        return Problem::new("TAN0610", what, advice);
+    }
+    let is_waiting =
+        observers.fleet.policy.manual_promotion && observers.state.leadership.phase == Phase::Revoking;
+    let advice = if is_waiting {
+        "run 'tanist rds events'; if the primary will not return, check the loss with 'tanist failover --dry-run', and promote a replica with 'tanist failover'"
+    } else {
+        "check what the observers are waiting for, and run 'tanist rds events'; 'tanist failover --dry-run' shows the possible data loss of a promotion"
+    };
+    Problem::new("TAN0610", "the observers cannot confirm that the primary accepts writes", advice)
 }
 
 fn outlook(observers: &Observers<'_>) -> FailoverReadiness {
@@ -67,6 +85,7 @@ fn outlook(observers: &Observers<'_>) -> FailoverReadiness {
     let region = |name| fleet.instances.get(name).map(|i| &i.id.region);
     let best = fit.map(|(ms, name)| (ms.div_ceil(1000), region(name) != region(&fleet.primary), name)).min();
     let acts = !observers.state.leadership.paused
+        && !policy.manual_promotion
         && observers.member_count() >= OBSERVERS_MIN
         && observers.is_majority(observers.heard.len());
     let ours = match best.filter(|_| acts) {
@@ -109,7 +128,7 @@ fn observer_problems(observers: &Observers<'_>) -> Vec<Problem> {
             format!("automatic failover requires at least {OBSERVERS_MIN} observers")
         }
         _ if !observers.is_majority(observers.heard.len()) => {
-            "this agent cannot reach a majority of observers; without a majority, proxies hold their clients"
+            "this agent cannot reach a majority of observers; without one, proxies hold their clients as soon as a replica stops receiving WAL"
                 .into()
         }
         Some(zone) => format!("if zone {zone} fails, too few observers remain to promote a replica"),
@@ -172,7 +191,7 @@ fn instance_problems(observers: &Observers<'_>, name: &NodeId, instance: &RdsIns
                     "{name} is a former primary and may still have its endpoint: writes sent directly to it are lost"
                 ),
             },
-            "it may hold commits that the failover lost; recover the data that you need, then delete it in RDS".to_string(),
+            "it may hold commits that the failover lost; recover the data that you need, then delete it in RDS; that also deletes its automated backups, unless you choose to retain them".to_string(),
         )),
     };
     let left = left.map(|(what, advice)| Problem::new("TAN0924", what, advice));
@@ -206,6 +225,11 @@ fn member(observers: &Observers<'_>, name: &NodeId, instance: &RdsInstance, lead
         lag_bytes: lag_bytes(observers, name),
         replay_lag_ms: answer.and_then(|answer| answer.lag_ms),
         postgres: instance.address.clone(),
+        rds_instance: if is_serving {
+            Some(format!("{}/{}", instance.id.region, instance.id.name))
+        } else {
+            None
+        },
         standing,
         tags: [("zone".to_string(), zone.clone())].into(),
         note: format!("{prefix}RDS: {status}, {zone}{multi_az}"),

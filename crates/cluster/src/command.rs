@@ -308,6 +308,7 @@ impl Change {
             }
             Self::Requested { change, .. } => change.level().max(TOKEN_LEVEL),
             Self::Record(_) => INCIDENT_LEVEL,
+            Self::Rds { step, .. } if step.has_newer_fields() => crate::fleet::MANUAL_PROMOTION_LEVEL,
             Self::AddRouter { .. } | Self::ForgetRouters { .. } => crate::policy::ROUTER_LEVEL,
             Self::Switchover { grace_ms: Some(_), .. } => crate::policy::SESSION_LEVEL,
             Self::Standby(

@@ -32,6 +32,8 @@ pub const OBSERVERS_MIN: usize = 3;
 pub const INSTANCES_MAX: usize = 64;
 /// How long an isolated proxy can keep routing writes after a new term has begun.
 pub const PROXY_LEASE_MS: u64 = 2_000;
+/// The compatibility level of `Policy::manual_promotion` and `RdsInstance::is_unconfirmed`.
+pub const MANUAL_PROMOTION_LEVEL: u32 = 7;
 /// Longest `DBInstanceIdentifier`.
 const IDENTIFIER_MAX: usize = 63;
 
@@ -69,8 +71,11 @@ pub struct Policy {
     pub loss_bound_ms: u64,
     /// Milliseconds without a response after which the primary is considered down.
     pub gone_after_ms: u64,
-    /// Milliseconds to wait for RDS to start the failover of a Multi-AZ primary.
+    /// Milliseconds to wait after the primary's last sign of life, and for RDS to start a Multi-AZ failover.
     pub patience_ms: u64,
+    /// Whether only `tanist failover` promotes a replica. Observers still hold clients and report the outage.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub manual_promotion: bool,
     /// For each region, a security group without rules that is used to fence a former primary.
     pub fence_groups: BTreeMap<String, String>,
 }
@@ -85,6 +90,7 @@ impl Default for Policy {
             loss_bound_ms: 30_000,
             gone_after_ms: 3_000,
             patience_ms: 300_000,
+            manual_promotion: false,
             fence_groups: BTreeMap::new(),
         }
     }
@@ -161,6 +167,12 @@ impl InstanceId {
         self.with_suffix(base, &format!("-t{term}"))
     }
 
+    /// A name that no instance has, and that the same IAM policies cover.
+    #[must_use]
+    pub fn for_permission_check(&self) -> Self {
+        self.with_suffix(&self.name, "-tanist-permission-check")
+    }
+
     /// An alternative name to use if this one is taken.
     #[must_use]
     pub fn other(&self) -> Self {
@@ -186,6 +198,10 @@ pub struct RdsInstance {
     pub was_tried: bool,
     /// RDS has accepted a request to promote this instance.
     pub was_accepted: bool,
+    /// An operator has given the primary's name to this instance, and no observer has written to it yet. Its name
+    /// may take minutes to resolve.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub is_unconfirmed: bool,
     /// The specification for a replacement of this instance.
     pub shape: InstanceSpec,
 }
@@ -282,6 +298,13 @@ impl Fleet {
     #[must_use]
     pub fn is_deposed(&self) -> bool {
         !self.serving().any(|(name, _)| *name == self.primary)
+    }
+
+    /// Whether an automatic failover could replace the primary. If not, holding clients would protect nothing.
+    #[must_use]
+    pub fn is_replaceable(&self) -> bool {
+        self.replicas().next().is_some()
+            && self.instances.get(&self.primary).is_some_and(|i| !i.is_unconfirmed)
     }
 
     /// Adds `instance`, unless it is already known or the fleet is full.

@@ -11,9 +11,13 @@ use crate::state::ClusterState;
 use crate::types::NodeId;
 
 pub use crate::fleet::{
-    Fleet, INSTANCES_MAX, InstanceId, InstanceMembership, InstanceSpec, OBSERVERS_MIN, PROXY_LEASE_MS,
-    Policy, RdsInstance, StorageSpec, observation, status, step,
+    Fleet, INSTANCES_MAX, InstanceId, InstanceMembership, InstanceSpec, MANUAL_PROMOTION_LEVEL,
+    OBSERVERS_MIN, PROXY_LEASE_MS, Policy, RdsInstance, StorageSpec, observation, status, step,
 };
+
+/// A replica counts as following its primary for this long after it was seen to receive WAL, which is about twice
+/// the interval of the probes.
+const FOLLOWING_MS: u64 = 1_300;
 
 /// The combined view of the voting observers that have reported recently.
 pub struct Observers<'a> {
@@ -108,13 +112,17 @@ impl<'a> Observers<'a> {
         answer.lag_ms.map(|lag| lag.saturating_add(age)).or_else(by_cloudwatch)
     }
 
-    /// Whether this observer is allowed to route proxies to the current primary. It must hear from a majority
-    /// of the observers, none of which reports a later term. Otherwise the others might have promoted a
-    /// replica, and new writes would be lost.
+    /// Whether this observer is allowed to route proxies to the current primary. No observer may report a later
+    /// term. Without a majority, the others might promote a replica unnoticed, so every replica must then be seen to
+    /// follow the primary. That keeps the others from beginning a promotion, and limits the loss in one.
     #[must_use]
     pub fn may_route_to_primary(&self) -> bool {
-        self.is_majority(self.heard.len())
-            && self.heard.values().all(|(o, _)| o.term <= self.state.leadership.term)
+        let follows = |(name, _): (&NodeId, _)| {
+            self.has_moved(name, FOLLOWING_MS) && self.answer(name).is_some_and(|(answer, _)| !answer.wrote)
+        };
+        let is_safe = self.is_majority(self.heard.len())
+            || (!self.heard.is_empty() && self.fleet.replicas().all(follows));
+        is_safe && self.heard.values().all(|(o, _)| o.term <= self.state.leadership.term)
     }
 
     /// The SQL status of the named replica, if a recent AWS status shows that it can be promoted. `within_ms`

@@ -100,6 +100,26 @@ pub fn examine(facts: &ClusterFacts) -> Diagnosis {
     diagnosis.without(|found| status.accepted.iter().any(|accepted| accepted.key == found.key().to_string()))
 }
 
+/// The diagnosis of an RDS cluster, whose checks the caller has run. `subjects` names them by their codes.
+#[must_use]
+pub fn of_rds(status: &api::Status, found: Vec<Problem>, subjects: &[(&str, &str)]) -> Diagnosis {
+    let passed = subjects.iter().filter(|(code, _)| found.iter().all(|problem| problem.code != *code));
+    let mut well: Vec<String> = passed.map(|(_, about)| about.to_string()).collect();
+    if status.problems.is_empty() {
+        well.insert(0, "cluster status".to_string());
+    }
+    let mut findings = status.problems.clone();
+    findings.extend(found);
+    findings.sort_by_key(|found| found.severity);
+    let unchecked = vec![
+        SkippedCheck::omitted("the rules of the fence groups", "Tanist does not call EC2"),
+        SkippedCheck::omitted("the AWS permissions of other observers", "run 'tanist doctor' on each host"),
+    ];
+    let (cluster, leader) = (status.cluster.clone(), status.leader.clone());
+    Diagnosis { cluster, leader, hurts: false, findings, well, unchecked, excepted: Vec::new() }
+        .without(|_| false)
+}
+
 /// Whether `new` says what the status says in `known`, with as much detail or more. An earlier release names no subject.
 fn supersedes(new: &Problem, known: &Problem) -> bool {
     let is_same_subject =

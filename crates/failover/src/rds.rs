@@ -6,43 +6,34 @@
 
 pub mod events;
 pub mod reconcile;
+mod recovery;
 pub mod replica;
 pub mod status;
+mod timers;
 
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use cluster::rds::observation::{AwsStatus, REACH_MS};
-use cluster::rds::status::{BACKING_UP, is_ready};
+use cluster::rds::observation::{InstanceObservation, REACH_MS};
+use cluster::rds::status::is_ready;
 use cluster::rds::step::FleetChange;
 use cluster::rds::{OBSERVERS_MIN, Observers, PROXY_LEASE_MS};
 use cluster::state::Phase;
 use cluster::{Lsn, NodeId};
 
-use status::InstanceCondition::{Broken, Busy, DownOnPurpose, Up};
+use recovery::{API_TIMEOUT_MS, gone_ms, wait_for_recovery};
+use status::InstanceCondition::{Broken, Busy, DownOnPurpose};
 use status::condition;
 
-/// The probe interval. The primary might have kept running for up to this long after its last answer.
-const PROBE_MS: u64 = 500;
-/// If the RDS API does not respond for this long, it is assumed to have failed along with the primary.
-const API_TIMEOUT_MS: u64 = 10_000;
+pub use recovery::Ages;
+pub use timers::Timers;
+
 /// The interval between attempts to promote the same replica.
 const TRY_AGAIN_MS: u64 = 30_000;
 /// How long a requested failover holds clients for a replica to catch up, before the primary resumes.
 const CATCH_UP_LIMIT_MS: u64 = 30_000;
-
-/// Milliseconds since this observer first saw each condition.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Ages {
-    /// Time since the last open term ended.
-    pub closed: u64,
-    /// Time in the current term and phase.
-    pub phase: u64,
-    /// Time since the last promotion attempt.
-    pub tried: u64,
-}
 
 /// The change that observer `me` should propose now. An error says what it is waiting for, as a phrase that
 /// follows the word "waits".
@@ -64,12 +55,22 @@ pub fn forecast(
     let bound = (!any_loss).then_some(observers.fleet.policy.loss_bound_ms);
     let (candidate, loss_ms) = best(observers, |name| to.is_none_or(|to| to == name), bound, ages)?;
     let catches_up = !any_loss && observers.writes(&observers.fleet.primary);
-    Ok(FleetChange::Elect { candidate, loss_ms: if catches_up { Some(0) } else { loss_ms } })
+    Ok(FleetChange::Elect {
+        candidate,
+        loss_ms: if catches_up { Some(unseen_loss_ms(observers)) } else { loss_ms },
+    })
 }
 
 fn revoke(observers: &Observers<'_>) -> Result<Option<FleetChange>, String> {
     let Some((missed_by, silent_ms)) = missed(observers) else { return Ok(None) };
-    check_no_sign_of_life(observers)?;
+    check_is_automatic(observers)?;
+    let primary = &observers.fleet.primary;
+    if !observers.fleet.is_replaceable() {
+        return Err(format!("for {primary} to become reachable: no read replica could replace it"));
+    }
+    if let Some(sign) = sign_of_service(observers) {
+        return Err(format!("for {primary} to become reachable, or for 'tanist failover': {sign}"));
+    }
     Ok(Some(FleetChange::Revoke { missed_by, silent_ms }))
 }
 
@@ -85,51 +86,82 @@ fn missed(observers: &Observers<'_>) -> Option<(BTreeSet<NodeId>, u64)> {
     times.into_iter().min().filter(|_| observers.is_majority(who.len())).map(|ms| (who, ms))
 }
 
-fn check_no_sign_of_life(observers: &Observers<'_>) -> Result<(), String> {
-    let (primary, policy) = (&observers.fleet.primary, &observers.fleet.policy);
+fn check_is_automatic(observers: &Observers<'_>) -> Result<(), String> {
     if observers.state.leadership.paused {
         return Err("for 'tanist resume' or 'tanist failover': automatic failover is paused".into());
     }
     if observers.member_count() < OBSERVERS_MIN {
         return Err(format!("for 'tanist failover': automatic failover requires {OBSERVERS_MIN} observers"));
     }
-    if observers.fleet.is_deposed() {
-        return Ok(());
-    }
+    Ok(())
+}
+
+/// Evidence that the primary serves clients, although a majority cannot reach it.
+fn sign_of_service(observers: &Observers<'_>) -> Option<String> {
+    let primary = &observers.fleet.primary;
     // Check for received WAL in a window shorter than `gone_after_ms`, because WAL in transit can arrive just
     // after the primary has failed.
-    let fed =
-        observers.fleet.replicas().find(|(name, _)| observers.has_moved(name, policy.gone_after_ms * 2 / 3));
-    let sign = if observers.writes(primary) {
-        "an observer can still write to it".into()
-    } else if let Some((replica, _)) = fed {
-        format!("{replica} still receives WAL from it")
+    let window_ms = observers.fleet.policy.gone_after_ms * 2 / 3;
+    if observers.writes(primary) {
+        Some("an observer can still write to it".into())
+    } else if let Some((replica, _)) =
+        observers.fleet.replicas().find(|(name, _)| observers.has_moved(name, window_ms))
+    {
+        Some(format!("{replica} still receives WAL from it"))
     } else if observers
         .aws_statuses(primary)
         .any(|(aws_status, age)| aws_status.has_clients && age < REACH_MS)
     {
-        "CloudWatch still reports client connections to it".into()
+        Some("CloudWatch still reports client connections to it".into())
     } else {
-        return Ok(());
+        None
+    }
+}
+
+/// Whether held clients should return to the primary. Holding them protects only against a promotion, so they also
+/// return if the primary may be serving others, or if no automatic promotion can follow.
+fn is_hold_pointless(observers: &Observers<'_>, ages: Ages) -> bool {
+    let (fleet, leadership) = (observers.fleet, &observers.state.leadership);
+    if fleet.is_deposed() || (leadership.asked && ages.phase <= CATCH_UP_LIMIT_MS) {
+        return false;
+    }
+    // Only what happened after the start of this term counts.
+    if observers.answer(&fleet.primary).is_some_and(|(answer, age)| answer.wrote && age < ages.phase) {
+        return true;
+    }
+    let is_rejected = |(_, seen, age): &(&NodeId, &InstanceObservation, u64)| {
+        seen.rejected_ms
+            .is_some_and(|ms| ms.saturating_add(*age) < ages.phase.min(fleet.policy.gone_after_ms))
     };
-    Err(format!("for {primary} to become reachable, or for 'tanist failover': {sign}"))
+    let rejected = observers.sightings(&fleet.primary).filter(is_rejected).count();
+    let is_answering = rejected > 0 && !observers.is_majority(observers.heard.len() - rejected);
+    if leadership.asked {
+        return is_answering;
+    }
+    // An earlier request may still be promoting a replica.
+    let is_untried = fleet.replicas().all(|(_, replica)| !replica.was_tried);
+    let is_serving = !observers.writes(&fleet.primary) && sign_of_service(observers).is_some();
+    is_answering || !fleet.is_replaceable() || (is_untried && (is_serving || leadership.paused))
 }
 
 fn elect(observers: &Observers<'_>, ages: Ages) -> Result<FleetChange, String> {
     let (fleet, leadership) = (observers.fleet, &observers.state.leadership);
-    let lives = !fleet.is_deposed() && observers.writes(&fleet.primary);
-    // Only a write from after the start of this term proves that the primary is back.
-    let is_back = lives && observers.answer(&fleet.primary).is_some_and(|(_, age)| age < ages.phase);
-    if is_back && (!leadership.asked || ages.phase > CATCH_UP_LIMIT_MS) {
+    if is_hold_pointless(observers, ages) {
         return Ok(FleetChange::Open(fleet.primary.clone()));
     }
     if !leadership.asked {
-        check_no_sign_of_life(observers)?;
+        check_is_automatic(observers)?;
         if !fleet.is_deposed() {
+            if let Some(sign) = sign_of_service(observers) {
+                return Err(format!(
+                    "for {} to become reachable, or for 'tanist failover': {sign}",
+                    fleet.primary
+                ));
+            }
             missed(observers).ok_or_else(|| {
                 format!("for {} to accept writes, or for a majority to report it down", fleet.primary)
             })?;
-            wait_for_rds_recovery(observers, ages)?;
+            wait_for_recovery(observers, ages)?;
         }
         let is_promoted = |name: &NodeId| observers.writes(name) && observers.exclusion(name).is_none();
         if let Some((name, _)) = fleet.replicas().find(|(name, _)| is_promoted(name)) {
@@ -139,6 +171,13 @@ fn elect(observers: &Observers<'_>, ages: Ages) -> Result<FleetChange, String> {
             ));
         }
     }
+    choose(observers, ages)
+}
+
+/// Elects the best replica, unless the policy leaves that to an operator.
+fn choose(observers: &Observers<'_>, ages: Ages) -> Result<FleetChange, String> {
+    let (fleet, leadership) = (observers.fleet, &observers.state.leadership);
+    let lives = !fleet.is_deposed() && observers.writes(&fleet.primary);
     let bound = (!fleet.any_loss).then_some(if lives { 0 } else { fleet.policy.loss_bound_ms });
     let rests = |name: &NodeId| {
         let has_failed = |last| last == name || fleet.instances.get(name).is_some_and(|i| i.was_tried);
@@ -159,62 +198,18 @@ fn elect(observers: &Observers<'_>, ages: Ages) -> Result<FleetChange, String> {
         Some((name, _)) if ages.closed < API_TIMEOUT_MS => {
             Err(format!("for RDS to report the status of {name}, which has the most WAL"))
         }
-        Some(_) | None => Ok(FleetChange::Elect { candidate, loss_ms }),
+        _ if fleet.policy.manual_promotion && !leadership.asked => {
+            Err(format!("for 'tanist failover --to {candidate}': the policy allows only manual promotions"))
+        }
+        _ => {
+            Ok(FleetChange::Elect { candidate, loss_ms: loss_ms.map(|ms| ms.max(unseen_loss_ms(observers))) })
+        }
     }
 }
 
-/// A lower bound on the time since the primary failed. An AWS status whose age is below this was requested
-/// after the failure.
-fn gone_ms(observers: &Observers<'_>, ages: Ages) -> u64 {
-    ages.closed.saturating_add(observers.fleet.policy.gone_after_ms.saturating_sub(PROBE_MS))
-}
-
-/// Delays the failover while RDS might recover the primary itself, which would lose no data. RDS reports a
-/// Multi-AZ failover late, so a Multi-AZ primary gets this delay even without an RDS event.
-fn wait_for_rds_recovery(observers: &Observers<'_>, ages: Ages) -> Result<(), String> {
-    let (name, policy) = (&observers.fleet.primary, &observers.fleet.policy);
-    let aws_status = observers.aws_status(name);
-    let agreed = observers.fleet.instances.get(name).is_some_and(|i| i.shape.multi_az);
-    let (status, multi_az) = aws_status.map_or(("available", agreed), |(s, _)| (&s.status, s.multi_az));
-    let recovers = observers
-        .sightings(name)
-        .any(|(_, s, _)| s.recovering_ms.is_some_and(|ms| ms < policy.gone_after_ms));
-    // Delay the failover if even one observer reports a reason to wait, because observers that can reach the
-    // primary do not read RDS events.
-    let reported = |flag: fn(&AwsStatus) -> bool| {
-        aws_status.is_some_and(|(s, _)| flag(s))
-            || observers.aws_statuses(name).any(|(s, age)| age < REACH_MS && flag(s))
-    };
-    let is_checked =
-        observers.aws_statuses(name).any(|(s, age)| !s.events_unknown && age < gone_ms(observers, ages));
-    let (limit, what) = match condition(status) {
-        DownOnPurpose => {
-            return Err(format!(
-                "for {name} to become available under that name, or for 'tanist failover': its RDS status \
-                 is '{status}'"
-            ));
-        }
-        Broken => return Ok(()),
-        _ if reported(|s| s.failing_over) => {
-            let work = if multi_az { "Multi-AZ failover" } else { "recovery" };
-            (policy.work_limit_ms(), format!("to finish its {work} of {name}"))
-        }
-        Busy => (policy.work_limit_ms(), format!("to make {name} available (status '{status}')")),
-        Up if recovers || reported(|s| s.restarting) => {
-            (policy.patience_ms, format!("to finish starting {name}"))
-        }
-        Up if multi_az => (policy.patience_ms, format!("to fail {name} over to its Multi-AZ standby")),
-        // A snapshot suspends the I/O of a Single-AZ instance, for seconds to minutes.
-        Up if status == BACKING_UP || reported(|s| s.backing_up) => {
-            (policy.patience_ms, format!("to finish its backup of {name}"))
-        }
-        Up if is_checked => return Ok(()),
-        Up if aws_status.is_some_and(|(_, age)| age < gone_ms(observers, ages)) => {
-            (API_TIMEOUT_MS, format!("to list the events of {name}"))
-        }
-        Up => (API_TIMEOUT_MS, format!("to report the status of {name}")),
-    };
-    if ages.closed < limit { Err(format!("up to {} s for RDS {what}", limit / 1000)) } else { Ok(()) }
+/// An observer that is cut off keeps routing to the primary until it sees the replica stop following.
+fn unseen_loss_ms(observers: &Observers<'_>) -> u64 {
+    if observers.heard.len() < observers.member_count() { observers.fleet.policy.least_loss_ms() } else { 0 }
 }
 
 /// The allowed replica with the most WAL, and its possible loss. Ties go to the primary's region.
@@ -286,6 +281,13 @@ fn promote(observers: &Observers<'_>, me: &NodeId, ages: Ages) -> Result<FleetCh
         let seconds = ages.phase / 1000;
         let why = format!("{name} has status '{status}' and does not accept writes after {seconds} s");
         return Ok(FleetChange::Abandon(why));
+    }
+    let is_replaced = observers.aws_status(&fleet.primary).is_some_and(|(status, _)| status.is_replaced);
+    if is_replaced && fleet.tries == 0 && !fleet.is_deposed() {
+        return Ok(FleetChange::Abandon(format!(
+            "the name of {} now belongs to another instance",
+            fleet.primary
+        )));
     }
     if let Some(why) = observers.exclusion(name).filter(|_| fleet.tries == 0) {
         return Ok(FleetChange::Abandon(format!("{name} {why}")));

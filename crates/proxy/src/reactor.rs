@@ -3,6 +3,7 @@
 //! Each component owns its state and belongs to one thread, so nothing here needs a lock. The reactor handles
 //! only events that affect several components: routing changes, ticks and shutdown.
 
+mod endpoints;
 mod routes;
 pub(crate) mod shutdown;
 
@@ -180,6 +181,9 @@ impl Reactor {
             subscriber.leases().want(self.config.needs_leases());
             let held = subscriber.leases().held();
             tokio::task::spawn_local(follow_leases(Rc::downgrade(&self.frontend), held));
+        }
+        if self.config.rds.is_some() {
+            endpoints::follow(self.clone());
         }
         let (mut jobs, mut pool_jobs) = (Vec::new(), Vec::new());
         let mut ticks = tokio::time::interval(TICK);

@@ -89,6 +89,9 @@ async fn serve(config: Arc<Config>) -> Result<(), RunError> {
     tokio::task::spawn_local(clients::answer_questions(reactor.clone()));
     let reporting = tokio::task::spawn_local(presence::report_status(reactor.clone()));
     tokio::task::spawn_local(signals.handle_signals(reactor.clone()));
+    if config.rds.is_some() {
+        tokio::task::spawn_local(follow_passwords(reactor.clone()));
+    }
     if let Some(identity) = builder.identity.clone() {
         tokio::task::spawn_local(readiness::watch_certificate(identity.clone(), reactor.clone()));
         tokio::task::spawn_local(follow_files(identity, reactor.clone()));
@@ -113,6 +116,25 @@ async fn follow_files(identity: peers::Identity, reactor: Rc<Reactor>) {
             // Reload client TLS too, in case it uses the same certificate. `reload` logs its own errors.
             Ok(true) => drop(reload(&reactor)),
             Err(why) => tracing::debug!(%why, "could not reload certificates; keeping the previous ones"),
+        }
+    }
+}
+
+/// Reloads when `auth.file` changes, so that a password that is rotated on RDS needs no signal.
+async fn follow_passwords(reactor: Rc<Reactor>) {
+    const INTERVAL: Duration = Duration::from_secs(1);
+    let stamp = || {
+        let file = std::fs::metadata(reactor.config.auth.file.as_ref()?).ok()?;
+        Some((file.modified().ok()?, file.len()))
+    };
+    let (mut loaded, mut seen) = (stamp(), stamp());
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let before = std::mem::replace(&mut seen, stamp());
+        // A file that has just changed may be incomplete. `reload` logs its own errors.
+        if seen == before && seen != loaded {
+            loaded = seen;
+            drop(reload(&reactor));
         }
     }
 }

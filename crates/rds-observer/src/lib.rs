@@ -7,6 +7,7 @@
 
 mod listed;
 mod orders;
+mod sql;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -17,10 +18,9 @@ use cluster::command::{Change, Command};
 use cluster::rds::Observers;
 use cluster::rds::observation::FleetObservation;
 use cluster::rds::step::FleetChange;
-use cluster::state::Phase;
-use cluster::{ClusterState, NodeId, Term};
+use cluster::{ClusterState, NodeId};
 use failover::rds::reconcile::{self, DescribedInstances};
-use failover::rds::{Ages, decide};
+use failover::rds::{Timers, decide};
 use os::sync::Mutex;
 use rds::Aws;
 use store::Store;
@@ -61,7 +61,7 @@ pub async fn observe(me: NodeId, store: Store, shared: Arc<SharedSnapshot>) {
 
 impl Observer {
     async fn run(self: Arc<Self>) {
-        let (mut tasks, mut timers) = (BTreeMap::new(), ObserverTimers::default());
+        let (mut tasks, mut timers) = (BTreeMap::new(), Timers::default());
         let (mut stepping, mut waiting) = (None::<JoinHandle<()>>, None);
         let mut turned = Instant::now();
         loop {
@@ -69,7 +69,7 @@ impl Observer {
             let snapshot = self.shared.aged();
             let Some(observers) = Observers::of(&snapshot.state, &snapshot.reports) else { continue };
             self.sync_instance_tasks(&observers, &mut tasks);
-            let ages = timers.read(&observers);
+            let ages = timers.read(&observers, clock::now());
             let decided = decide(&observers, &self.me, ages);
             let waited = std::mem::replace(&mut waiting, decided.clone().err());
             if let Some(why) = waiting.as_ref().filter(|_| waited != waiting) {
@@ -109,6 +109,7 @@ impl Observer {
             tasks.entry(name.clone()).or_insert_with(|| {
                 let mut set = JoinSet::new();
                 set.spawn(self.clone().probe(name.clone()));
+                set.spawn(self.clone().test_logins(name.clone()));
                 set.spawn(self.clone().describe(name.clone()));
                 set.spawn(self.clone().describe_listed(name.clone()));
                 set.spawn(self.clone().reconcile_instance(name.clone()));
@@ -149,32 +150,6 @@ impl Observer {
     fn watch<T>(&self, name: &NodeId, with: impl FnOnce(&mut InstanceWatch) -> T) -> T {
         with(self.watches.lock().entry(name.clone()).or_default())
     }
-}
-
-/// When this process first saw the current outage, phase and promotion attempt. A restart resets these
-/// timers, which lengthens waits and raises loss estimates.
-#[derive(Default)]
-struct ObserverTimers {
-    closed: Option<((Term, bool), Instant)>,
-    phase: Option<((Term, Phase), Instant)>,
-    tried: Option<((Term, u32), Instant)>,
-}
-
-impl ObserverTimers {
-    fn read(&mut self, observers: &Observers<'_>) -> Ages {
-        let (leadership, fleet) = (&observers.state.leadership, observers.fleet);
-        let closed = age(&mut self.closed, (fleet.opened, leadership.phase == Phase::Open));
-        Ages {
-            closed: if leadership.phase == Phase::Open { 0 } else { closed },
-            phase: age(&mut self.phase, (leadership.term, leadership.phase)),
-            tried: age(&mut self.tried, (leadership.term, fleet.tries)),
-        }
-    }
-}
-
-fn age<T: PartialEq>(known: &mut Option<(T, Instant)>, now: T) -> u64 {
-    known.take_if(|(was, _)| *was != now);
-    ms(known.get_or_insert_with(|| (now, Instant::now())).1.elapsed())
 }
 
 fn ms(span: Duration) -> u64 {

@@ -1,4 +1,4 @@
-//! Monitors one RDS instance through SQL and the AWS APIs.
+//! Monitors one RDS instance through the AWS APIs, and keeps what `sql` finds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use cluster::rds::status::BACKING_UP;
 use cluster::rds::{InstanceId, InstanceMembership, Policy, RdsInstance};
 use cluster::state::Phase;
 use failover::rds::events::{BackupTracker, RecoveryEvent, is_backing_up};
+use failover::rds::reconcile::{foreign_source, is_same};
 use failover::rds::replica::{exclusion, undescribed};
-use rds::probe::{Probe, ProbeError, ProbeLogin, ProbeReply};
 use rds::{Error, MetricPoint, RdsEvent};
 use tokio::time::sleep;
 
@@ -21,7 +21,8 @@ use super::{Observer, TICK, ms};
 use agent::base::clock;
 
 /// The intervals between SQL probes: normally, and while the primary is suspected to have failed.
-const PROBE_INTERVALS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_millis(150));
+pub(super) const PROBE_INTERVALS: (Duration, Duration) =
+    (Duration::from_millis(500), Duration::from_millis(150));
 /// The intervals between RDS descriptions: normally, and while the primary is suspected. The whole account
 /// shares one rate limit.
 const DESCRIBE_INTERVALS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(1));
@@ -36,9 +37,6 @@ const TICK_MAX: Duration = Duration::from_millis(250);
 const MINUTE: Duration = Duration::from_secs(60);
 /// DNS updates and crash recovery may continue for this long after RDS reports a completed failover.
 const AFTER_FAILOVER_MS: u64 = 60_000;
-/// Reported for a listed replica that is neither a standby nor promoted.
-const NOT_PHYSICAL: &str =
-    "the instance is read-only but not in recovery, so it is not a physical replica and cannot be promoted";
 /// A shutdown event counts as the cause of an outage even if its timestamp is up to this long before the
 /// server's last reply.
 const SHUTDOWN_EVENT_MARGIN: Duration = Duration::from_secs(2);
@@ -57,10 +55,12 @@ enum EventsResult {
 /// What is known of one instance.
 #[derive(Default)]
 pub(super) struct InstanceWatch {
-    silent: Duration,
-    answer: Option<(SqlStatus, Instant)>,
-    moved: Option<Instant>,
-    recovering: Option<Instant>,
+    pub silent: Duration,
+    pub answer: Option<(SqlStatus, Instant)>,
+    pub moved: Option<Instant>,
+    pub recovering: Option<Instant>,
+    pub stopped: Option<Instant>,
+    pub rejected: Option<Instant>,
     described: Option<(InstanceDescription, AwsStatus, Instant)>,
     backups: BackupTracker,
     /// If this is the primary, the read replicas that RDS lists for it and that are outside the cluster.
@@ -68,7 +68,7 @@ pub(super) struct InstanceWatch {
     /// The newest point of a metric, and when CloudWatch was asked.
     points: BTreeMap<&'static str, (Option<MetricPoint>, Instant)>,
     /// Whether a login is still being prepared. That time does not count as the server's silence.
-    is_preparing: bool,
+    pub is_preparing: bool,
     troubles: BTreeMap<&'static str, String>,
 }
 
@@ -83,6 +83,8 @@ impl InstanceWatch {
             answer: self.answer.map(|(answer, at)| (answer, ms(at.elapsed()))),
             moved_ms: self.moved.map(|at| ms(at.elapsed())),
             recovering_ms: self.recovering.map(|at| ms(at.elapsed())),
+            stopped_ms: self.stopped.map(|at| ms(at.elapsed())),
+            rejected_ms: self.rejected.map(|at| ms(at.elapsed())),
             aws_status: self
                 .described
                 .as_ref()
@@ -107,14 +109,14 @@ impl Observer {
         }
     }
 
-    fn recorded(&self, name: &NodeId) -> Option<(RdsInstance, Policy)> {
+    pub(super) fn recorded(&self, name: &NodeId) -> Option<(RdsInstance, Policy)> {
         let state = self.store.state();
         state.rds.as_ref().and_then(|fleet| Some((fleet.instances.get(name)?.clone(), fleet.policy.clone())))
     }
 
     /// Sleeps between polls. The first interval normally applies. The second, shorter one applies while the
     /// primary seems down or is being replaced.
-    async fn pause(&self, (at_rest, in_doubt): (Duration, Duration)) {
+    pub(super) async fn pause(&self, (at_rest, in_doubt): (Duration, Duration)) {
         let is_in_doubt = || {
             let state = self.store.state();
             state.leadership.phase != Phase::Open
@@ -125,59 +127,6 @@ impl Observer {
         while began.elapsed() < at_rest && !is_in_doubt() {
             sleep(at_rest.saturating_sub(began.elapsed()).min(TICK * 8)).await;
         }
-    }
-
-    /// Probes the instance with SQL until the task is aborted.
-    pub(super) async fn probe(self: Arc<Self>, name: NodeId) {
-        loop {
-            match self
-                .recorded(&name)
-                .filter(|(i, _)| i.standing == InstanceMembership::Serving && !i.address.is_empty())
-            {
-                Some(recorded) => {
-                    if let Err(failure) = self.poll_loop(&name, recorded).await {
-                        self.watch(&name, |w| match failure {
-                            ProbeError::Trouble(_) => w.silent = Duration::ZERO,
-                            ProbeError::Recovering(_) => w.recovering = Some(Instant::now()),
-                            ProbeError::Silent(_) => {}
-                        });
-                        self.record_error(&name, "sql", Some(failure.to_string()));
-                    }
-                }
-                None => {
-                    // An instance that is not being probed does not count as unreachable.
-                    self.watch(&name, |w| w.silent = Duration::ZERO);
-                    self.record_error(&name, "sql", None);
-                }
-            }
-            self.pause(PROBE_INTERVALS).await;
-        }
-    }
-
-    /// Polls over one connection until the instance's record or the policy changes.
-    async fn poll_loop(&self, name: &NodeId, recorded: (RdsInstance, Policy)) -> Result<(), ProbeError> {
-        self.watch(name, |w| w.is_preparing = true);
-        let login = ProbeLogin::prepare(&self.aws, &recorded.1, &recorded.0, self.me.as_str()).await;
-        self.watch(name, |w| w.is_preparing = false);
-        let probe: Probe = login?.connect().await?;
-        // A server that accepts logins but commits slowly is overloaded, and a promotion would not help.
-        self.watch(name, |w| w.silent = Duration::ZERO);
-        while self.recorded(name).as_ref() == Some(&recorded) {
-            let asked = Instant::now();
-            let ProbeReply { answer, is_read_only } = probe.query_status().await?;
-            // Stay connected to a logical replica, but do not mistake it for a promoted one.
-            let is_logical = answer.wrote && is_read_only && !self.may_lead(name);
-            self.record_error(name, "sql", is_logical.then(|| NOT_PHYSICAL.into()));
-            self.watch(name, |w| {
-                let before = std::mem::replace(&mut w.answer, (!is_logical).then_some((answer, asked)));
-                if !answer.wrote && before.is_some_and(|(before, _)| before.lsn < answer.lsn) {
-                    w.moved = Some(asked);
-                }
-                w.silent = Duration::ZERO;
-            });
-            self.pause(PROBE_INTERVALS).await;
-        }
-        Ok(())
     }
 
     /// Describes the instance through the AWS APIs until the task is aborted.
@@ -241,7 +190,7 @@ impl Observer {
     }
 
     /// Whether instance `name` is the primary, or may have been promoted at the observers' request.
-    fn may_lead(&self, name: &NodeId) -> bool {
+    pub(super) fn may_lead(&self, name: &NodeId) -> bool {
         let state = self.store.state();
         state.rds.iter().any(|f| f.primary == *name || f.instances.get(name).is_some_and(|i| i.was_tried))
     }
@@ -254,6 +203,7 @@ impl Observer {
         let recorded = fleet.instances.get(&fleet.primary)?;
         let last = self.watch(&fleet.primary, |w| w.described.as_ref().map(|(last, ..)| last.clone()));
         exclusion(found, &last.unwrap_or_else(|| undescribed(&recorded.id)))
+            .or_else(|| foreign_source(found, recorded))
     }
 
     /// The instance's status according to AWS. CloudWatch is queried only if the SQL probes are inconclusive.
@@ -268,6 +218,7 @@ impl Observer {
         let (id, multi_az, now_ms) = (&found.instance.id, found.instance.shape.multi_az, clock::unix_ms());
         let mut aws_status = AwsStatus { status: found.status.clone(), multi_az, ..AwsStatus::default() };
         aws_status.excluded = self.excluded(name, found);
+        aws_status.is_replaced = self.recorded(name).is_some_and(|(recorded, _)| !is_same(&recorded, found));
         aws_status.events_unknown = !matches!(events, EventsResult::Read(_));
         let (silent, answer) = self.watch(name, |w| (w.silent, w.answer));
         let events = match events {

@@ -42,6 +42,15 @@ impl Error {
         matches!(self, Self::Refused { code, .. } if is_not_found(code))
     }
 
+    /// The IAM action, if the request was refused for lack of permission.
+    #[must_use]
+    pub fn denied_call(&self) -> Option<&'static str> {
+        match self {
+            Self::Refused { call, code, .. } if is_denied(code) => Some(call),
+            _ => None,
+        }
+    }
+
     /// Whether the request was refused because of the instance's current state.
     #[must_use]
     pub fn is_of_state(&self) -> bool {
@@ -82,6 +91,10 @@ fn is_not_found(code: &str) -> bool {
     code.starts_with("DBInstanceNotFound") || code.starts_with("DBClusterNotFound")
 }
 
+fn is_denied(code: &str) -> bool {
+    code.contains("AccessDenied") || code.contains("NotAuthorized")
+}
+
 fn is_throttled(code: &str) -> bool {
     code.starts_with("Throttling") || code == "RequestLimitExceeded"
 }
@@ -89,7 +102,7 @@ fn is_throttled(code: &str) -> bool {
 fn advice(call: &str, code: &str) -> String {
     let has = |words: &[&str]| words.iter().any(|word| code.contains(word));
     let advice = match code {
-        _ if has(&["AccessDenied", "NotAuthorized"]) => {
+        _ if is_denied(code) => {
             return format!("Allow {call} in the IAM policy of this role or user");
         }
         _ if is_not_found(code) => {

@@ -8,7 +8,9 @@
 //! crates need no conditional compilation. Credentials are never persisted or logged.
 #![forbid(unsafe_code)]
 
+pub mod endpoint;
 mod error;
+pub mod permissions;
 pub mod probe;
 #[cfg_attr(not(feature = "aws"), path = "without_sdk.rs")]
 mod sdk;

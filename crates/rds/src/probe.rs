@@ -23,14 +23,19 @@ const STATUS_QUERY: &str = "SELECT standby, \
     CASE WHEN standby THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) \
          ELSE pg_logical_emit_message(true, 'tanist', '') END, \
     CASE WHEN standby THEN (extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()) * 1000)::int8 END, \
-    current_setting('transaction_read_only') \
+    current_setting('transaction_read_only'), \
+    CASE WHEN NOT standby AND current_setting('transaction_read_only')::bool THEN \
+        (SELECT source NOT IN ('user', 'database user') FROM pg_settings WHERE name = 'default_transaction_read_only') END \
     FROM pg_is_in_recovery() standby";
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProbeError {
-    /// The server did not respond, or is shutting down.
+    /// The server did not respond.
     #[error("{0}")]
     Silent(String),
+    /// The host is running, but its server is shutting down or has stopped.
+    #[error("{0}")]
+    Stopped(String),
     /// The server does not accept connections yet, but will return without data loss.
     #[error("{0}")]
     Recovering(String),
@@ -98,6 +103,12 @@ impl ProbeLogin {
         Ok(Self { config, tls, limit: Duration::from_millis(policy.gone_after_ms) })
     }
 
+    /// Tests the login, in a session that is not mistaken for the observer's own.
+    pub async fn test(mut self) -> Result<(), ProbeError> {
+        self.config.application_name("tanist login check");
+        self.connect().await.map(drop)
+    }
+
     /// Resolves the endpoint again and logs in.
     pub async fn connect(self) -> Result<Probe, ProbeError> {
         let (client, connection) = within(self.limit, "login", self.config.connect(self.tls)).await?;
@@ -117,7 +128,9 @@ impl Probe {
             let SimpleQueryMessage::Row(row) = message else { return None };
             let column = |n: usize| row.try_get(n).ok().flatten();
             let lag_ms = column(2).and_then(|ms| ms.parse::<i64>().ok()).map(|ms| ms.max(0).unsigned_abs());
-            let answer = SqlStatus { wrote: column(0)? == "f", lsn: column(1)?.parse().ok()?, lag_ms };
+            let is_read_only = column(4) == Some("t");
+            let answer =
+                SqlStatus { wrote: column(0)? == "f", lsn: column(1)?.parse().ok()?, lag_ms, is_read_only };
             Some(ProbeReply { answer, is_read_only: column(3)? == "on" })
         });
         answer
@@ -132,15 +145,19 @@ async fn within<T>(
 ) -> Result<T, ProbeError> {
     let late = |_| ProbeError::Silent(format!("no {what} within {} ms", limit.as_millis()));
     timeout(limit, work).await.map_err(late)?.map_err(|e| {
-        let is_silent = match (e.code(), e.source().and_then(|cause| cause.downcast_ref::<io::Error>())) {
-            (Some(code), _) if code.code() == "57P03" => return ProbeError::Recovering(causes(&e)),
+        let why = causes(&e);
+        let cause = e.source().and_then(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind);
+        match (e.code().map(|code| code.code()), cause) {
+            (Some("57P03"), _) => ProbeError::Recovering(why),
             // These codes are `admin_shutdown` and `crash_shutdown`.
-            (Some(code), _) => ["57P01", "57P02"].contains(&code.code()),
+            (Some("57P01" | "57P02"), _) | (None, Some(ErrorKind::ConnectionRefused)) => {
+                ProbeError::Stopped(why)
+            }
             // A TLS error, such as an untrusted certificate, shows that the server is alive.
-            (None, Some(cause)) => cause.kind() != ErrorKind::InvalidData,
-            (None, None) => e.is_closed(),
-        };
-        if is_silent { ProbeError::Silent(causes(&e)) } else { ProbeError::Trouble(causes(&e)) }
+            (Some(_), _) | (None, Some(ErrorKind::InvalidData)) => ProbeError::Trouble(why),
+            (None, None) if !e.is_closed() => ProbeError::Trouble(why),
+            (None, _) => ProbeError::Silent(why),
+        }
     })
 }
 

@@ -8,7 +8,7 @@ use nix::sys::signal::Signal::SIGQUIT;
 use crate::error::{Error, Result};
 use crate::transitions;
 use crate::transitions::Transition;
-use crate::world::{Cloud, Condition, InstanceKey};
+use crate::world::{Cloud, Condition, Instance, InstanceKey};
 
 /// A fault or its repair. The first string names an instance, unless stated otherwise.
 ///
@@ -35,6 +35,8 @@ pub enum Fault {
     /// The replica leaves recovery but stays read-only and listed as a replica, like the green instance of a
     /// blue/green deployment that uses logical replication.
     Logical(String),
+    /// A blue/green switchover. The first instance becomes read-only, and its replica is promoted and takes its name.
+    BlueGreen(String, String),
     /// Overrides the reported engine version.
     Version(String, String),
     /// The replica stops receiving WAL, without a connection error.
@@ -90,6 +92,7 @@ impl Fault {
                 server.sql("SELECT pg_reload_conf()").await?;
                 server.promote().await?;
             }
+            Self::BlueGreen(blue, green) => switch_over(cloud, key(&blue)?, key(&green)?).await?,
             Self::Version(name, version) => {
                 cloud.edit(key(&name)?, |instance| instance.settings.version = Some(version));
             }
@@ -140,5 +143,19 @@ fn fail_over(cloud: &Arc<Cloud>, key: InstanceKey) -> Result<()> {
     }
     cloud.edit(key, |instance| instance.condition.lost = true);
     transitions::begin(cloud, key, Transition::Failover { requested: false });
+    Ok(())
+}
+
+/// The blue instance keeps running at its address, under another name.
+async fn switch_over(cloud: &Arc<Cloud>, blue: InstanceKey, green: InstanceKey) -> Result<()> {
+    let Instance { id, server, .. } = cloud.instance(blue);
+    server.sql("ALTER SYSTEM SET default_transaction_read_only = on").await?;
+    server.sql("SELECT pg_reload_conf()").await?;
+    server.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE client_port IS NOT NULL AND backend_type = 'client backend' AND pid <> pg_backend_pid()").await?;
+    cloud.pause(|timings| timings.modify_ms).await;
+    cloud.instance(green).server.promote().await?;
+    let mut world = cloud.change();
+    world.fleet.instances[blue].id = format!("{id}-old1");
+    (world.fleet.instances[green].id, world.fleet.instances[green].source) = (id, None);
     Ok(())
 }

@@ -16,6 +16,7 @@ mod fault;
 mod http;
 mod listener;
 mod metrics;
+mod names;
 mod options;
 mod rds;
 mod server;
@@ -59,6 +60,9 @@ impl FakeAws {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let cloud = Arc::new(Cloud::new(options, listener.local_addr()?)?);
         runtime.spawn(http::serve(cloud.clone(), listener));
+        if let Some(file) = cloud.read().options.hosts_file.clone() {
+            runtime.spawn(names::publish(cloud.clone(), file));
+        }
         let (stop, stopped) = tokio::sync::oneshot::channel();
         let thread = std::thread::spawn(move || drop(runtime.block_on(stopped)));
         Ok(Self { cloud, stop: Some(stop), thread: Some(thread) })

@@ -40,6 +40,9 @@ pub fn open(cloud: &Arc<Cloud>, port: u16) -> Result<SocketAddr> {
     // Deriving the IP address from the API port keeps several fakes on one machine apart.
     let [high, low] = cloud.address.port().to_be_bytes();
     let last = 1 + COUNT.fetch_add(1, Ordering::Relaxed) % 254;
+    // Instances that exchange their names must have the same port.
+    let port =
+        if port == 0 && cloud.read().options.hosts_file.is_some() { cloud.address.port() } else { port };
     // This socket never listens. It reserves the port while connections are refused.
     let reservation = bind(([127, high, low, last], port).into())?;
     let address = reservation.local_addr()?;
@@ -98,6 +101,16 @@ impl Listener {
             fleet[key].condition.running || fleet[key].condition.lost || fleet[key].is_fenced()
         };
         fleet.keys().find(|&key| leads_to(key) && listens(key))
+    }
+
+    /// The host for which a client has signed its token.
+    fn host(&self, instance: &crate::world::Instance) -> String {
+        let is_own = instance.endpoint == self.address;
+        if is_own {
+            crate::names::host(&self.cloud.read().fleet, instance)
+        } else {
+            self.address.ip().to_string()
+        }
     }
 
     async fn listen(self: &Arc<Self>) -> Result<()> {
@@ -179,7 +192,8 @@ impl Listener {
         if answer == AUTHENTICATION_OK {
             send(&mut client, ASK_CLEARTEXT).await?;
             let token = String::from_utf8_lossy(&message(&mut client).await?[5..]).replace('\0', "");
-            let (endpoint, now) = (self.address.to_string(), jiff::Timestamp::now());
+            let (endpoint, now) =
+                (format!("{}:{}", self.host(&instance), self.address.port()), jiff::Timestamp::now());
             if !instance.settings.iam {
                 return refuse(
                     client,

@@ -17,6 +17,9 @@ pub struct Options {
     /// Admit clients without TLS, as with rds.force_ssl = 0.
     #[arg(long)]
     pub allow_plaintext: bool,
+    /// Give the instances host names, and keep their addresses in this file, which the caller mounts as /etc/hosts.
+    #[arg(long)]
+    pub hosts_file: Option<PathBuf>,
     /// The most instances in one region.
     #[arg(long, default_value_t = 40)]
     pub instances_max: usize,
@@ -34,6 +37,9 @@ pub struct Timings {
     /// How long the status stays `available` after a promotion or modification was accepted.
     #[arg(long, default_value_t = 300)]
     pub accept_ms: u64,
+    /// How long a host name keeps its former address, or has none, after a change.
+    #[arg(long, default_value_t = 0)]
+    pub dns_ms: u64,
     /// How long the status `creating` lasts.
     #[arg(long, default_value_t = 200)]
     pub create_ms: u64,

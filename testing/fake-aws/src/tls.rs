@@ -23,7 +23,7 @@ impl RootCa {
 
     pub fn acceptor(&self, address: IpAddr) -> Result<TlsAcceptor, Box<dyn std::error::Error>> {
         let key = KeyPair::generate()?;
-        let mut parameters = CertificateParams::new([address.to_string()])?;
+        let mut parameters = CertificateParams::new([address.to_string(), crate::names::WILDCARD.into()])?;
         parameters.distinguished_name.push(DnType::CommonName, address.to_string());
         let chain = vec![parameters.signed_by(&key, &self.0)?.der().clone()];
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());

@@ -77,6 +77,7 @@ pub type InstanceKey = usize;
 pub struct Fleet {
     pub instances: Vec<Instance>,
     pub clusters: Vec<Cluster>,
+    pub has_host_names: bool,
 }
 
 #[derive(Clone)]
@@ -185,7 +186,8 @@ impl Cloud {
         std::fs::set_permissions(directory.path(), PermissionsExt::from_mode(0o755))?;
         let root = tls::RootCa::new().map_err(Error::internal)?;
         std::fs::write(directory.path().join(ROOT_FILE), root.pem())?;
-        let world = Mutex::new(CloudState { options, ..CloudState::default() });
+        let fleet = Fleet { has_host_names: options.hosts_file.is_some(), ..Fleet::default() };
+        let world = Mutex::new(CloudState { options, fleet, ..CloudState::default() });
         Ok(Self { world, changed: Default::default(), address, root, programs, directory })
     }
 

@@ -45,6 +45,7 @@ mod state;
 mod world;
 
 pub use base::mutation;
+pub use base::rng::Rng;
 pub use generate::bad_member::with_bad_member;
 pub use generate::front::generate_with_proxies;
 pub use generate::promises::generate_with_promises;

@@ -12,10 +12,11 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use api::diagnostics::SkippedCheck;
-use api::{Client, ClientError, endpoints};
-use doctor::{ClusterFacts, HostFacts};
+use api::{Client, ClientError, Status, endpoints};
+use doctor::{ClusterFacts, Diagnosis, HostFacts};
 use tokio::task::JoinSet;
 
+use super::rds;
 use crate::globals::Globals;
 use crate::output::{self, now_ms};
 
@@ -53,25 +54,28 @@ fn code(text: &str) -> Result<String, String> {
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
-    let facts = gather(client).await;
-    let examine = |facts: &ClusterFacts| doctor::examine(facts).except(&args.except);
+    let examined = examine(client).await.map(|(diagnosis, status)| (diagnosis.except(&args.except), status));
     if let Some(path) = &args.bundle {
-        return bundle::write(path, args.server_logs, facts.map(|facts| examine(&facts)), globals).await;
+        return bundle::write(path, args.server_logs, examined.map(|(diagnosis, _)| diagnosis), globals)
+            .await;
     }
-    let facts = facts?;
-    let diagnosis = examine(&facts);
-    let members: Vec<&str> = facts.status.members.iter().map(|member| member.name.as_str()).collect();
+    let (diagnosis, status) = examined?;
+    let members: Vec<&str> = status.members.iter().map(|member| member.name.as_str()).collect();
     output::finish(globals.json, &diagnosis, &report::render(&diagnosis, &members))?;
     Ok(if diagnosis.hurts { ExitCode::from(EXIT_RISK) } else { ExitCode::SUCCESS })
 }
 
-async fn gather(client: &Client) -> Result<ClusterFacts> {
-    let before = client.current_status().await?;
-    if before.rds.is_some() {
-        anyhow::bail!(
-            "TAN0920: 'tanist doctor' does not support RDS clusters. Use 'tanist status' and 'tanist rds status'"
-        );
+async fn examine(client: &Client) -> Result<(Diagnosis, Status)> {
+    let status = client.current_status().await?;
+    if let Some(policy) = &status.rds {
+        let findings = rds::checks::of_cluster(&status, policy).await?;
+        return Ok((doctor::of_rds(&status, findings, &rds::checks::SUBJECTS), status));
     }
+    let facts = gather(client, status).await?;
+    Ok((doctor::examine(&facts), facts.status))
+}
+
+async fn gather(client: &Client, before: Status) -> Result<ClusterFacts> {
     let mut asked = JoinSet::new();
     for member in &before.members {
         let (name, agent) = (member.name.clone(), client.only(client.url_of(&member.api)));

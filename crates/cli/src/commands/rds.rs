@@ -1,6 +1,7 @@
 //! `rds`: manages Amazon RDS instances. Except for `init` and `policy`, the subcommands only call AWS and
 //! need no Tanist cluster.
 
+pub(super) mod checks;
 mod execute;
 mod metrics;
 mod observers;

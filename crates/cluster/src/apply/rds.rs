@@ -119,6 +119,8 @@ fn check_candidate(s: &ClusterState, fleet: &Fleet, name: &NodeId, loss_ms: Opti
         "its replication lag is unknown or exceeds the loss bound"
     } else if s.leadership.paused && !s.leadership.asked {
         "automatic failover is paused"
+    } else if fleet.policy.manual_promotion && !s.leadership.asked {
+        "the policy allows only manual promotions"
     } else {
         return Ok(());
     };

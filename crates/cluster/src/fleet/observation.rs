@@ -40,6 +40,12 @@ pub struct InstanceDescription {
     pub replication_trouble: Option<String>,
     /// The DB cluster that the instance belongs to.
     pub cluster: Option<String>,
+    /// The DB cluster that the instance replicates from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source_cluster: Option<String>,
+    /// Whether RDS keeps the master password in Secrets Manager.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub has_managed_password: bool,
     /// Whether the instance has the tag `EXCLUDE_TAG`, with any value but `false`.
     pub excluded: bool,
 }
@@ -67,6 +73,12 @@ pub struct InstanceObservation {
     pub moved_ms: Option<u64>,
     /// Time since the instance last reported that it is starting or in crash recovery.
     pub recovering_ms: Option<u64>,
+    /// Time since the instance's host last refused a connection, or its server reported a shutdown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stopped_ms: Option<u64>,
+    /// Time since a probe last failed for a reason that says nothing against the server, such as a wrong password.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rejected_ms: Option<u64>,
     /// The last status from AWS, and the milliseconds since it was requested.
     #[serde(rename = "said")]
     pub aws_status: Option<(AwsStatus, u64)>,
@@ -83,6 +95,9 @@ pub struct SqlStatus {
     pub lsn: Lsn,
     /// The age of the last replayed commit. Observers commit continuously, so this is the replica's lag.
     pub lag_ms: Option<u64>,
+    /// The server is out of recovery, but its parameters make transactions read-only.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_read_only: bool,
 }
 
 /// An instance's status according to RDS and CloudWatch.
@@ -101,6 +116,9 @@ pub struct AwsStatus {
     /// The instance's RDS events were not requested or could not be read, so the three flags above might be
     /// out of date.
     pub events_unknown: bool,
+    /// The name now belongs to another instance than the recorded one.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub is_replaced: bool,
     /// Why this replica must not be promoted, as a phrase that follows its name.
     pub excluded: Option<String>,
     /// CloudWatch counted connections in a minute that began after the instance became unreachable.

@@ -50,6 +50,14 @@ pub enum FleetChange {
     Ordered(RdsRequest),
 }
 
+impl FleetChange {
+    /// Whether it sets a field of `MANUAL_PROMOTION_LEVEL`, which an older observer would drop.
+    pub(crate) fn has_newer_fields(&self) -> bool {
+        matches!(self, Self::Set(policy) if policy.manual_promotion)
+            || matches!(self, Self::Survey(all) if all.values().any(|instance| instance.is_unconfirmed))
+    }
+}
+
 /// An RDS API call that creates, changes or deletes an instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RdsRequest {

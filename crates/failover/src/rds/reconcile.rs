@@ -11,7 +11,7 @@ use cluster::rds::InstanceMembership::{Deposed, Orphan, Serving, Wanted};
 use cluster::rds::observation::{InstanceDescription, NOT_FOUND, REACH_MS};
 use cluster::rds::status::{is_operational, is_ready};
 use cluster::rds::step::{FleetChange, RdsAction, RdsRequest};
-use cluster::rds::{Observers, RdsInstance};
+use cluster::rds::{MANUAL_PROMOTION_LEVEL, Observers, RdsInstance};
 use cluster::state::Phase;
 
 use super::replica::{creation, exclusion};
@@ -49,10 +49,22 @@ pub fn survey(
     // service.
     observers.fleet.instances.get(primary_name).filter(|agreed| agreed.id == primary.instance.id)?;
     let mut fleet = observers.fleet.clone();
-    if observers.state.leadership.phase != Phase::Open {
+    let phase = observers.state.leadership.phase;
+    let recorded = fleet.instances.get_mut(primary_name)?;
+    let is_replaced = !is_same(recorded, primary);
+    // An older write may have gone to the former instance.
+    let is_written = observers.answer(primary_name).is_some_and(|(answer, age)| answer.wrote && age < 1000);
+    let is_unconfirmed = observers.state.level >= MANUAL_PROMOTION_LEVEL
+        && (is_replaced || (recorded.is_unconfirmed && !is_written));
+    if is_replaced && phase != Phase::Elected {
+        // An operator has restored or switched over. The replicas join again if they follow the new instance.
+        *recorded = RdsInstance { is_unconfirmed, ..primary.instance.clone() };
+        fleet.instances.retain(|name, instance| name == primary_name || instance.standing != Serving);
+        return Some(FleetChange::Survey(fleet.instances));
+    }
+    if phase != Phase::Open {
         // During a failover, update only the primary's address: a changed port may be why it is unreachable.
-        fleet.instances.get_mut(&fleet.primary)?.address =
-            Some(primary.instance.address.clone()).filter(|a| !a.is_empty())?;
+        recorded.address = Some(primary.instance.address.clone()).filter(|a| !a.is_empty())?;
         return (fleet.instances != observers.fleet.instances)
             .then_some(FleetChange::Survey(fleet.instances));
     }
@@ -89,6 +101,7 @@ pub fn survey(
         }
         true
     });
+    fleet.instances.get_mut(primary_name)?.is_unconfirmed = is_unconfirmed;
     let joins = |one: &&InstanceDescription| {
         primary.replicas.contains(&one.instance.id) && exclusion(one, primary).is_none()
     };
@@ -99,8 +112,21 @@ pub fn survey(
     (fleet.instances != observers.fleet.instances).then_some(FleetChange::Survey(fleet.instances))
 }
 
-fn is_same(agreed: &RdsInstance, now: &InstanceDescription) -> bool {
+/// Whether the name still belongs to the recorded instance.
+#[must_use]
+pub fn is_same(agreed: &RdsInstance, now: &InstanceDescription) -> bool {
     agreed.resource.is_empty() || agreed.resource == now.instance.resource
+}
+
+/// Why `replica` does not hold the primary's data, as a phrase that follows its name. Fencing renames the primary.
+#[must_use]
+pub fn foreign_source(replica: &InstanceDescription, primary: &RdsInstance) -> Option<alloc::string::String> {
+    let source = replica.source.as_ref()?;
+    let is_fenced = matches!(primary.standing, Deposed(term) if *source == primary.id.deposed(term));
+    if *source == primary.id || is_fenced {
+        return None;
+    }
+    Some(alloc::format!("replicates from {source}, which is not the primary"))
 }
 
 /// The outstanding requests for instance `name`, most urgent first. If RDS refuses one, try the next.

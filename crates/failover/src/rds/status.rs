@@ -10,7 +10,7 @@ pub enum InstanceCondition {
     Up,
     /// RDS will not recover the instance by itself.
     Broken,
-    /// The instance was taken down deliberately, for an unknown time.
+    /// The instance is down until an operator acts, and a replica would be no better or is not wanted.
     DownOnPurpose,
     /// RDS is working on the instance. Unknown statuses are treated the same way.
     Busy,
@@ -21,11 +21,11 @@ pub enum InstanceCondition {
 pub fn condition(status: &str) -> InstanceCondition {
     match status {
         _ if is_operational(status) => InstanceCondition::Up,
-        "failed" | "storage-full" | "insufficient-capacity" => InstanceCondition::Broken,
+        "failed" | "insufficient-capacity" => InstanceCondition::Broken,
         _ if status.starts_with("inaccessible-") || status.starts_with("incompatible-") => {
             InstanceCondition::Broken
         }
-        "upgrading" | "stopping" | "stopped" | "renaming" | "deleting" | NOT_FOUND => {
+        "upgrading" | "stopping" | "stopped" | "renaming" | "deleting" | "storage-full" | NOT_FOUND => {
             InstanceCondition::DownOnPurpose
         }
         _ => InstanceCondition::Busy,

@@ -29,7 +29,7 @@ struct RdsFixture {
 
 fn answering(wrote: bool, lsn: u64, lag_ms: u64) -> InstanceObservation {
     let aws_status = AwsStatus { status: "available".into(), ..AwsStatus::default() };
-    let answer = SqlStatus { wrote, lsn: Lsn(lsn), lag_ms: (!wrote).then_some(lag_ms) };
+    let answer = SqlStatus { wrote, lsn: Lsn(lsn), lag_ms: (!wrote).then_some(lag_ms), is_read_only: false };
     InstanceObservation {
         answer: Some((answer, 0)),
         aws_status: Some((aws_status, 0)),
@@ -38,7 +38,7 @@ fn answering(wrote: bool, lsn: u64, lag_ms: u64) -> InstanceObservation {
 }
 
 impl RdsFixture {
-    /// The primary has been silent for 3 s, and both replicas have all that it wrote.
+    /// The primary has been silent for 3 s, and both replicas have all that it wrote. The patience is 0.
     fn with_silent_primary() -> RdsFixture {
         let instance = |name, region| RdsInstance {
             id: InstanceId::parse(name, region),
@@ -56,7 +56,8 @@ impl RdsFixture {
             members: OBSERVERS.map(|o| (node(o), member.clone())).into(),
             ..ClusterState::default()
         };
-        let policy = Policy { fence_groups: [("east".into(), "sg-1".into())].into(), ..Policy::default() };
+        let fence_groups = [("east".into(), "sg-1".into())].into();
+        let policy = Policy { fence_groups, patience_ms: 0, ..Policy::default() };
         let mut fleet = Fleet::of(policy, instance("shop", "east"), &node("o1")).expect("it has a name");
         fleet.add(instance("near", "east"), &state.members);
         fleet.add(instance("far", "west"), &state.members);
@@ -67,6 +68,15 @@ impl RdsFixture {
             [("shop", silent), ("near", answering(false, 9, 3000)), ("far", answering(false, 9, 3000))];
         let each = BTreeMap::from(each.map(|(name, sighting)| (node(name), sighting)));
         RdsFixture { state, seen: OBSERVERS.map(|o| (node(o), each.clone())).into() }
+    }
+
+    fn policy(&mut self) -> &mut Policy {
+        &mut self.state.rds.as_mut().expect("it is over RDS").policy
+    }
+
+    fn enable_multi_az(&mut self) {
+        self.policy().patience_ms = 300_000;
+        self.set_aws_status("shop", |s| s.multi_az = true);
     }
 
     fn see(&mut self, by: &[&str], name: &str, change: impl Fn(&mut InstanceObservation)) {
@@ -114,7 +124,8 @@ impl RdsFixture {
         let mut told = String::new();
         for _ in 0..10 {
             let phase = if self.state.leadership.phase == Phase::Elected { 0 } else { closed };
-            match self.ask(|panel| decide(panel, &node("o1"), Ages { closed, phase, tried: 0 })) {
+            match self.ask(|panel| decide(panel, &node("o1"), Ages { closed, phase, tried: 0, quiet: None }))
+            {
                 Ok(Some(step)) => {
                     told += &format!("{step}; ");
                     self.take(self.state.revision, step).expect("what is decided is accepted");
@@ -163,18 +174,18 @@ fn promotion_requires_that_most_observers_lost_the_primary_and_none_can_write() 
 #[test]
 fn failover_waits_while_the_primary_may_be_alive_or_recovering() {
     type Case = (fn(&mut RdsFixture), &'static str, Option<u64>);
-    let cases: [Case; 19] = [
+    let cases: [Case; 24] = [
         (
             |w| w.set_aws_status_once("shop", 900, |s| s.backing_up = true),
             "to finish its backup",
-            Some(300_000),
+            Some(1_200_000),
         ),
         (
             |w| w.set_aws_status_once("shop", 900, |s| s.failing_over = true),
             "to finish its recovery",
             Some(1_200_000),
         ),
-        (|w| w.set_aws_status_once("shop", 900, |s| s.restarting = true), "finish starting", Some(300_000)),
+        (|w| w.set_aws_status_once("shop", 900, |s| s.restarting = true), "finish starting", Some(1_200_000)),
         (|w| w.set_aws_status_once("shop", 900, |s| s.has_clients = true), "CloudWatch", None),
         (
             |w| w.set_aws_status("shop", |s| s.events_unknown = true),
@@ -184,19 +195,24 @@ fn failover_waits_while_the_primary_may_be_alive_or_recovering() {
         (
             |w| w.set_aws_status("shop", |s| s.status = "backing-up".into()),
             "to finish its backup",
-            Some(300_000),
+            Some(1_200_000),
         ),
-        (|w| w.set_aws_status("shop", |s| s.backing_up = true), "to finish its backup", Some(300_000)),
+        (|w| w.set_aws_status("shop", |s| s.backing_up = true), "to finish its backup", Some(1_200_000)),
         (|w| w.set_aws_status("shop", |s| s.failing_over = true), "to finish its recovery", Some(1_200_000)),
-        (|w| w.set_aws_status("shop", |s| s.restarting = true), "finish starting", Some(300_000)),
-        (|w| w.see(&["o2"], "shop", |s| s.recovering_ms = Some(0)), "finish starting", Some(300_000)),
+        (|w| w.set_aws_status("shop", |s| s.restarting = true), "finish starting", Some(1_200_000)),
+        (|w| w.see(&["o2"], "shop", |s| s.recovering_ms = Some(0)), "finish starting", None),
+        (|w| w.see(&["o2"], "shop", |s| s.stopped_ms = Some(0)), "whose host is running", Some(1_200_000)),
+        (|w| w.policy().patience_ms = 300_000, "a sign of life", Some(45_000)),
+        (|w| w.policy().manual_promotion = true, "'tanist failover", None),
+        (|w| w.set_aws_status("shop", |s| s.status = "storage-full".into()), "'storage-full'", None),
+        (|w| w.set_aws_status_once("shop", 900, |s| s.is_replaced = true), "another instance", None),
         (|w| w.state.leadership.paused = true, "paused", None),
         (|w| w.see(&["o3"], "far", |s| s.moved_ms = Some(100)), "far still receives WAL", None),
         (|w| w.set_aws_status("shop", |s| s.has_clients = true), "CloudWatch", None),
         (|w| w.set_aws_status("shop", |s| s.status = "upgrading".into()), "'upgrading'", None),
         (|w| w.see(&OBSERVERS, "far", |s| *s = answering(true, 9, 0)), "already promoted", None),
         (|w| w.set_aws_status("shop", |s| s.status = "new-in-2030".into()), "'new-in-2030'", Some(1_200_000)),
-        (|w| w.set_aws_status("shop", |s| s.multi_az = true), "Multi-AZ standby", Some(300_000)),
+        (RdsFixture::enable_multi_az, "Multi-AZ standby", Some(300_000)),
         (
             |w| w.set_aws_status("shop", |s| (s.multi_az, s.failing_over) = (true, true)),
             "to finish its Multi-AZ",
@@ -230,7 +246,7 @@ fn replica_with_most_wal_is_chosen_within_the_loss_bound() {
 #[test]
 fn primary_resumes_only_after_a_write_in_the_new_term() {
     let mut world = RdsFixture::with_silent_primary();
-    world.set_aws_status("shop", |s| s.multi_az = true);
+    world.enable_multi_az();
     world.check(0, "was unreachable");
     world
         .see(&["o2"], "shop", |s| s.answer = Some((SqlStatus { wrote: true, ..SqlStatus::default() }, 2900)));

@@ -139,8 +139,7 @@ impl HaproxyController {
         let server = format!("{}/{name}", self.haproxy.section);
         let port = if check_port == 0 { String::new() } else { format!(" port {check_port}") };
         let options = server_options(CHECK_INTERVAL_MS_MIN);
-        let answer =
-            self.send(&format!("add server {server} {at} check{port} {options}")).await?;
+        let answer = self.send(&format!("add server {server} {at} check{port} {options}")).await?;
         let enabled = self.run(&format!("enable health {server}; enable server {server}")).await;
         enabled.map_err(|_| SteerError::Rejected(answer))?;
         tracing::warn!(%server, "added the primary to HAProxy; export its configuration again");

@@ -105,6 +105,7 @@ fn description(one: &DbInstance, region: &str) -> InstanceDescription {
             standing: InstanceMembership::Serving,
             was_tried: false,
             was_accepted: false,
+            is_unconfirmed: false,
             shape: shape(one),
         },
         arn: text(one.db_instance_arn()),
@@ -119,6 +120,8 @@ fn description(one: &DbInstance, region: &str) -> InstanceDescription {
         replicas: replicas.iter().map(|id| InstanceId::parse(id, region)).collect(),
         replication_trouble: trouble.and_then(|info| non_empty(info.message()).or(non_empty(info.status()))),
         cluster: non_empty(one.db_cluster_identifier()),
+        source_cluster: non_empty(one.read_replica_source_db_cluster_identifier()),
+        has_managed_password: one.master_user_secret().is_some(),
         excluded: one.tag_list().iter().any(|tag| {
             tag.key() == Some(EXCLUDE_TAG) && !tag.value().unwrap_or_default().eq_ignore_ascii_case("false")
         }),

@@ -49,9 +49,15 @@ pub fn instance(fleet: &Fleet, key: InstanceKey, version: &str) -> String {
         groups(instance),
         common(settings, version),
     ];
+    if settings.managed_password {
+        fields.push(element("MasterUserSecret", [text("SecretStatus", "active")]));
+    }
     if instance.status != "creating" {
         fields.push(text("InstanceCreateTime", format!("{:.3}", instance.created)));
-        fields.push(element("Endpoint", [text("Address", endpoint.ip()), text("Port", endpoint.port())]));
+        fields.push(element(
+            "Endpoint",
+            [text("Address", crate::names::host(fleet, instance)), text("Port", endpoint.port())],
+        ));
         fields.extend(instance.source.map(|source| replication(instance, &fleet[source])));
     }
     element("DBInstance", fields)

@@ -6,11 +6,12 @@ use std::process::ExitCode;
 use anyhow::Result;
 use api::{Client, endpoints};
 use cluster::rds::{Fleet, InstanceId, Policy};
+use cluster::{Problem, Severity};
 use host_config::HostConfig;
 use itertools::Itertools;
 use rds::Aws;
-use rds::probe::ProbeLogin;
 
+use super::checks;
 use super::plan::refusal;
 use crate::args::duration_ms;
 use crate::commands::init;
@@ -23,6 +24,9 @@ pub struct InitArgs {
     pub primary: String,
     #[command(flatten)]
     policy: PolicyArgs,
+    /// Do not test the AWS permissions, as when the observer will run with other credentials.
+    #[arg(long)]
+    skip_permission_check: bool,
     #[command(flatten)]
     host: init::Args,
 }
@@ -50,13 +54,22 @@ pub struct PolicyArgs {
     /// Time without a response after which the primary is considered unreachable [default: 3s].
     #[arg(long, value_name = "TIME", value_parser = duration_ms)]
     gone_after: Option<u64>,
-    /// Time to wait for RDS to start the failover of a Multi-AZ primary [default: 5m].
+    /// Time to wait after the primary's last sign of life, and for RDS to start a Multi-AZ failover [default: 5m].
     #[arg(long, value_name = "TIME", value_parser = duration_ms)]
     patience: Option<u64>,
+    /// Whether observers promote a replica by themselves, or only hold clients and report [default: automatic].
+    #[arg(long, value_enum, value_name = "MODE")]
+    promotion: Option<Promotion>,
     /// Security group without rules, used to fence a former primary; repeat for each region, or use 'REGION='
     /// to remove one.
     #[arg(long, value_name = "REGION=GROUP", value_parser = pair)]
     fence_group: Vec<(String, String)>,
+}
+
+#[derive(Clone, Copy, PartialEq, clap::ValueEnum)]
+enum Promotion {
+    Automatic,
+    Manual,
 }
 
 fn pair(text: &str) -> Result<(String, String), &'static str> {
@@ -80,6 +93,7 @@ impl PolicyArgs {
             loss_bound_ms: self.loss_bound.unwrap_or(old.loss_bound_ms),
             gone_after_ms: self.gone_after.unwrap_or(old.gone_after_ms),
             patience_ms: self.patience.unwrap_or(old.patience_ms),
+            manual_promotion: self.promotion.map_or(old.manual_promotion, |mode| mode == Promotion::Manual),
             fence_groups: old.fence_groups.into_iter().chain(self.fence_group.clone()).collect(),
         };
         new.fence_groups.retain(|_, group| !group.is_empty());
@@ -88,38 +102,22 @@ impl PolicyArgs {
     }
 }
 
-/// Tests the observer's database login before writing any file.
+/// Runs the checks of `tanist doctor` before writing any file.
 pub async fn init(aws: &Aws, id: &InstanceId, args: &InitArgs, json: bool) -> Result<ExitCode> {
     let (policy, primary) = (args.policy.onto(Policy::default())?, aws.instance(id).await?);
-    if let Some(source) = &primary.source {
-        return Err(refusal(format!("{id} is a read replica: specify its source, {source}")));
-    }
-    if primary.engine != "postgres" || primary.cluster.is_some() {
-        return Err(refusal(format!(
-            "{id} uses another engine or belongs to a DB cluster: observers support only RDS for PostgreSQL instances"
-        )));
-    }
-    if primary.instance.address.is_empty() {
-        return Err(refusal(format!(
-            "{id} is '{}' and has no endpoint yet: wait until it is available",
-            primary.status
-        )));
-    }
     let name = &args.host.name;
-    let tried = async {
-        ProbeLogin::prepare(aws, &policy, &primary.instance, name.as_str())
-            .await?
-            .connect()
-            .await?
-            .query_status()
-            .await
-    };
-    tried.await.map_err(|why| {
-        refusal(format!(
-            "user {} could not commit a transaction on {} from this host: {why}",
-            policy.user, primary.instance.address
-        ))
-    })?;
+    let mut findings = checks::of_primary(aws, &policy, &primary, name.as_str()).await;
+    if !args.skip_permission_check {
+        findings.extend(checks::permissions(aws, id).await);
+    }
+    if let Some(Problem { what, advice, .. }) =
+        findings.iter().find(|found| found.severity == Severity::Critical)
+    {
+        return Err(refusal(format!("{what}: {advice}")));
+    }
+    for Problem { code, what, advice, .. } in &findings {
+        eprintln!("Warning: {what}: {advice} ({code}).");
+    }
     let fleet = Fleet::of(policy, primary.instance, name)
         .ok_or_else(|| refusal(format!("could not derive a member name from {id}")))?;
     let ended = init::init(&args.host, Some((&fleet, is_observed(args, &fleet).await)), json)?;
@@ -160,7 +158,8 @@ fn render(policy: &Policy) -> String {
     let rows = [
         ("maximum lag (--loss-bound)", seconds(policy.loss_bound_ms)),
         ("failure detection (--gone-after)", seconds(policy.gone_after_ms)),
-        ("Multi-AZ timeout (--patience)", seconds(policy.patience_ms)),
+        ("wait for recovery (--patience)", seconds(policy.patience_ms)),
+        ("promotion (--promotion)", if policy.manual_promotion { "manual" } else { "automatic" }.into()),
         ("fence groups", if groups.is_empty() { no_groups.into() } else { groups }),
         ("login", format!("user {}, database {}, with {proof}", policy.user, policy.database)),
         ("CA bundle", policy.ca_file.clone()),

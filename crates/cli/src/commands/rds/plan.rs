@@ -99,6 +99,9 @@ pub async fn create(aws: &Aws, id: InstanceId, args: &CreateArgs) -> Result<RdsP
         Err(why) if why.is_not_found() => false,
         Err(why) => return Err(why.into()),
     };
+    if !is_begun {
+        check_source(&described, &id, args)?;
+    }
     let (like, is_same_region) = (described.instance.shape.clone(), source.region == id.region);
     let inherits =
         is_same_region && args.vpc_security_group_ids.is_empty() && args.db_subnet_group_name.is_none();
@@ -122,8 +125,39 @@ pub async fn create(aws: &Aws, id: InstanceId, args: &CreateArgs) -> Result<RdsP
     Ok(plan(&id, creation(&described, &id, shape), is_begun, &time, &data).warn_unless_available(&described))
 }
 
+/// Refuses a source that Amazon documents as unsuitable.
+fn check_source(source: &InstanceDescription, replica: &InstanceId, args: &CreateArgs) -> Result<()> {
+    check_is_instance(source)?;
+    let (id, shape) = (&source.instance.id, &source.instance.shape);
+    let is_far = id.region != replica.region;
+    let why = if source.has_managed_password {
+        format!(
+            "Secrets Manager manages the master password of {id}, which rules out read replicas: manage it yourself"
+        )
+    } else if shape.backup_days == 0 && source.source.is_none() {
+        format!("{id} has automated backups disabled, which rules out read replicas: enable them")
+    } else if is_far && shape.kms_key.is_some() && args.kms_key_id.is_none() {
+        format!("{id} is encrypted, so a replica in {} needs a key there: pass --kms-key-id", replica.region)
+    } else if shape.kms_key.is_none() && args.kms_key_id.is_some() {
+        format!("{id} is not encrypted, so its replica cannot be: omit --kms-key-id")
+    } else {
+        return Ok(());
+    };
+    Err(refusal(why))
+}
+
+/// The members of an Aurora or Multi-AZ DB cluster are changed only through their cluster.
+fn check_is_instance(one: &InstanceDescription) -> Result<()> {
+    let Some(cluster) = &one.cluster else { return Ok(()) };
+    Err(refusal(format!(
+        "{} belongs to the DB cluster {cluster}, for which Tanist supports only 'tanist rds failover'",
+        one.instance.id
+    )))
+}
+
 pub async fn promote(aws: &Aws, id: &InstanceId) -> Result<RdsPlan> {
     let replica = aws.instance(id).await?;
+    check_is_instance(&replica)?;
     let time = "several minutes, including a reboot that closes the replica's sessions.";
     let Some(source) = &replica.source else {
         if was_promoted(aws, id).await {
@@ -144,8 +178,9 @@ pub async fn promote(aws: &Aws, id: &InstanceId) -> Result<RdsPlan> {
     let warning = exclusion(&replica, &described)
         .map(|why| format!("\n  Warning: {} {why}, so it is not meant for failover.", id.name))
         .unwrap_or_default();
-    let lag =
-        lag.map_or("CloudWatch has no lag data".into(), |s| format!("CloudWatch reported a lag of {s:.0} s"));
+    let lag = lag.map_or("the lag is unknown, and replication may have stopped long ago".into(), |s| {
+        format!("CloudWatch reported a lag of {s:.0} s, which grows to 300 s while the source is idle")
+    });
     let data = format!(
         "commits not yet replicated from {source} will be missing ({lag}), and replication cannot be resumed. The source is not fenced and still accepts writes; if observers manage it, use 'tanist failover' instead.{warning}"
     );
@@ -176,6 +211,7 @@ pub async fn delete(aws: &Aws, id: &InstanceId) -> Result<RdsPlan> {
         return Ok(plan(id, RdsAction::Delete, true, "none.", "the instance no longer exists."));
     }
     let replica = found?;
+    check_is_instance(&replica)?;
     let is_begun = replica.status == "deleting";
     if !is_begun && (replica.source.is_none() || was_promoted(aws, id).await) {
         return Err(refusal(format!(
@@ -196,6 +232,7 @@ pub async fn delete(aws: &Aws, id: &InstanceId) -> Result<RdsPlan> {
 
 pub async fn multi_az(aws: &Aws, id: &InstanceId, on: bool) -> Result<RdsPlan> {
     let now = aws.instance(id).await?;
+    check_is_instance(&now)?;
     // While the instance is operational, a pending change is waiting for the maintenance window.
     let is_busy = condition(&now.status) == InstanceCondition::Busy;
     let is_begun = now.pending_multi_az.map_or(now.instance.shape.multi_az == on, |to| to == on && is_busy);

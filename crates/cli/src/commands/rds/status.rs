@@ -38,7 +38,13 @@ pub async fn status(aws: &Aws, id: Option<InstanceId>, json: bool) -> Result<Exi
     let place =
         id.map_or_else(|| aws.region().unwrap_or_default().to_string(), |id| format!("DB cluster {id}"));
     problems.extend(rows.iter().flat_map(|row| problems_of(&row.described)));
-    for InstanceRow { described: replica, .. } in &rows {
+    for InstanceRow { described: replica, lag_seconds } in &rows {
+        if replica.source.is_some() && replica.status == "available" && lag_seconds.is_none() {
+            problems.push(format!(
+                "{} has an unknown lag, so it may not be replicating",
+                replica.instance.id.name
+            ));
+        }
         let source = rows.iter().find(|row| replica.source.as_ref() == Some(&row.described.instance.id));
         problems.extend(source.into_iter().flat_map(|source| differences(replica, &source.described)));
     }
@@ -147,7 +153,7 @@ fn print(rows: &[InstanceRow], problems: &[String], none: &str, json: bool) -> R
 
 fn cells(InstanceRow { described: one, lag_seconds }: &InstanceRow) -> Vec<String> {
     let (id, shape) = (&one.instance.id, &one.instance.shape);
-    let lag = lag_seconds.map_or(String::new(), |s| format!(", lag {s:.0} s"));
+    let lag = lag_seconds.map_or(String::new(), |s| format!(", last commit {s:.0} s old"));
     let role = match (&one.source, &one.cluster) {
         (Some(source), _) => format!("replica of {}{lag}", source.name),
         (None, Some(cluster)) => format!("in cluster {cluster}"),
