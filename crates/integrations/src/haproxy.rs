@@ -219,7 +219,9 @@ impl Export<'_> {
     fn resolution(&self, server: &Server) -> String {
         let host = &server.postgres.host;
         let address = self.conditions.addresses.get(host);
-        let mut options = address.map_or(String::new(), |ip| format!(" init-addr last,libc,{ip}"));
+        // While DNS is away, the C library would delay HAProxy's start by its timeout for every server.
+        let methods = if self.conditions.are_names_in_dns { "last" } else { "last,libc" };
+        let mut options = address.map_or(String::new(), |ip| format!(" init-addr {methods},{ip}"));
         if self.conditions.are_names_in_dns && host.parse::<IpAddr>().is_err() {
             let family = self.family(host);
             let _ = write!(
