@@ -161,7 +161,7 @@ def the_guide_leads_to_a_rehearsed_failover(stage: Any) -> None:
     for block in re.findall(r"```sh\n(.*?)```", text, re.DOTALL):
         for line in block.splitlines():
             if line.startswith("tanist rds replica delete"):
-                wait_until("the fence", lambda: any(one["fenced"] for one in guide.fake.instances().values()))
+                wait_until("the fence", lambda: any(name.startswith("shop-deposed") for name in guide.fake.instances()))
                 wait_until("the replacement", lambda: any(name.startswith("shop-t") for name in guide.fake.instances()))
             if not line.startswith("#"):
                 guide.run(" ".join(line.split()))

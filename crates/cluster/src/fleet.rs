@@ -32,7 +32,7 @@ pub const OBSERVERS_MIN: usize = 3;
 pub const INSTANCES_MAX: usize = 64;
 /// How long an isolated proxy can keep routing writes after a new term has begun.
 pub const PROXY_LEASE_MS: u64 = 2_000;
-/// The compatibility level of `Policy::manual_promotion` and `RdsInstance::is_unconfirmed`.
+/// The compatibility level of `Policy::manual_promotion`, `RdsInstance::is_unconfirmed` and routing without a majority.
 pub const MANUAL_PROMOTION_LEVEL: u32 = 7;
 /// Longest `DBInstanceIdentifier`.
 const IDENTIFIER_MAX: usize = 63;

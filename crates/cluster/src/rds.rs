@@ -117,12 +117,20 @@ impl<'a> Observers<'a> {
     /// follow the primary. That keeps the others from beginning a promotion, and limits the loss in one.
     #[must_use]
     pub fn may_route_to_primary(&self) -> bool {
-        let follows = |(name, _): (&NodeId, _)| {
-            self.has_moved(name, FOLLOWING_MS) && self.answer(name).is_some_and(|(answer, _)| !answer.wrote)
-        };
-        let is_safe = self.is_majority(self.heard.len())
-            || (!self.heard.is_empty() && self.fleet.replicas().all(follows));
+        let is_safe = self.is_majority(self.heard.len()) || self.do_all_replicas_follow();
         is_safe && self.heard.values().all(|(o, _)| o.term <= self.state.leadership.term)
+    }
+
+    /// False while a replica is missing, because the others could create and promote one.
+    fn do_all_replicas_follow(&self) -> bool {
+        let follows = |(name, _): (&NodeId, _)| {
+            self.has_moved(name, FOLLOWING_MS)
+                && self.complete_ms(name).is_some_and(|lag_ms| lag_ms <= self.fleet.policy.gone_after_ms)
+        };
+        self.state.level >= MANUAL_PROMOTION_LEVEL
+            && self.fleet.replicas().next().is_some()
+            && self.fleet.instances.values().all(|one| one.standing != InstanceMembership::Wanted)
+            && self.fleet.replicas().all(follows)
     }
 
     /// The SQL status of the named replica, if a recent AWS status shows that it can be promoted. `within_ms`

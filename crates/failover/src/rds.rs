@@ -283,7 +283,8 @@ fn promote(observers: &Observers<'_>, me: &NodeId, ages: Ages) -> Result<FleetCh
         return Ok(FleetChange::Abandon(why));
     }
     let is_replaced = observers.aws_status(&fleet.primary).is_some_and(|(status, _)| status.is_replaced);
-    if is_replaced && fleet.tries == 0 && !fleet.is_deposed() {
+    let is_due = fleet.tries == 0 || ages.tried >= TRY_AGAIN_MS && is_ready(status);
+    if is_replaced && is_due && !fleet.is_deposed() {
         return Ok(FleetChange::Abandon(format!(
             "the name of {} now belongs to another instance",
             fleet.primary
@@ -299,7 +300,6 @@ fn promote(observers: &Observers<'_>, me: &NodeId, ages: Ages) -> Result<FleetCh
     if is_unrefused && !fleet.is_deposed() && condition(status) == Busy && described.is_some() {
         return Ok(FleetChange::Depose);
     }
-    let is_due = fleet.tries == 0 || ages.tried >= TRY_AGAIN_MS && is_ready(status);
     let is_unwanted = !observers.state.leadership.asked || fleet.tries > 0;
     if is_due && is_unwanted && !fleet.is_deposed() && observers.writes(&fleet.primary) {
         return Ok(FleetChange::Abandon(format!("RDS has not started it and {} is writable", fleet.primary)));

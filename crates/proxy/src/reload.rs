@@ -11,14 +11,34 @@ use crate::config::Config;
 use crate::config::live::keep;
 use crate::config::settings::schema::value::Value;
 use crate::config::settings::schema::{self, order};
+use crate::config::types::AuthKind;
 use crate::reactor::Reactor;
 use crate::server::tls::Connector;
+
+const PASSWORDS: &str = "password files";
 
 /// Reloads everything, or nothing if any file is invalid.
 pub fn reload(reactor: &Rc<Reactor>) -> Result<(), String> {
     let outcome = apply(reactor);
     report(reactor, "configuration files", outcome.is_ok());
     outcome.inspect_err(|why| tracing::warn!(%why, "RELOAD failed; the configuration is unchanged"))
+}
+
+/// Reads the passwords again, but no pending edit of the configuration.
+pub fn reload_passwords(reactor: &Rc<Reactor>) {
+    let loaded = SharedSecrets::load(&reactor.config);
+    report(reactor, PASSWORDS, loaded.is_ok());
+    match loaded {
+        Ok(common) => {
+            reactor.threads.post_all(move |reactor| set_secrets(reactor, reactor.config.auth.kind, &common))
+        }
+        Err(why) => tracing::warn!(%why, "could not read the passwords; the previous ones stay in effect"),
+    }
+}
+
+fn set_secrets(reactor: &Reactor, kind: AuthKind, common: &SharedSecrets) {
+    let secrets = reactor.frontend.auth.secrets.borrow().with(kind, common.clone());
+    *reactor.frontend.auth.secrets.borrow_mut() = Rc::new(secrets);
 }
 
 /// Records for `tanist status` whether these `files` are in effect.
@@ -45,13 +65,13 @@ fn apply(reactor: &Rc<Reactor>) -> Result<(), String> {
     let connector = Connector::load(&config.server_tls)?;
     let config = keep(config)?;
     let here = move |reactor: &Rc<Reactor>| {
-        let secrets = reactor.frontend.auth.secrets.borrow().with(config.auth.kind, common.clone());
-        *reactor.frontend.auth.secrets.borrow_mut() = Rc::new(secrets);
+        set_secrets(reactor, config.auth.kind, &common);
         reactor.frontend.tls.borrow_mut().clone_from(&tls);
         reactor.pooler.set_fixed_tls(connector.clone());
         reactor.reconfigure(config);
     };
     here(reactor);
+    report(reactor, PASSWORDS, true);
     reactor.threads.post_others(reactor.pooler.index, here);
     Ok(())
 }

@@ -28,7 +28,7 @@ use crate::pool::context::PoolContext;
 use crate::pool::global::GlobalPools;
 use crate::reactor::{Reactor, ReactorMailboxes, SharedState, TlsContexts};
 use crate::readiness;
-use crate::reload::{client_ca, reload};
+use crate::reload::{client_ca, reload, reload_passwords};
 use crate::server::rds_iam;
 use crate::server::tls::Connector;
 use crate::topology::subscription::TopologySubscriber;
@@ -131,10 +131,10 @@ async fn follow_passwords(reactor: Rc<Reactor>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let before = std::mem::replace(&mut seen, stamp());
-        // A file that has just changed may be incomplete. `reload` logs its own errors.
+        // A file that has just changed may be incomplete.
         if seen == before && seen != loaded {
             loaded = seen;
-            drop(reload(&reactor));
+            reload_passwords(&reactor);
         }
     }
 }

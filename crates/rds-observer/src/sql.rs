@@ -6,14 +6,17 @@ use std::time::{Duration, Instant};
 use cluster::NodeId;
 use cluster::rds::{InstanceMembership, Policy, RdsInstance};
 use rds::probe::{ProbeError, ProbeLogin, ProbeReply};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::Observer;
 use crate::watch::PROBE_INTERVALS;
 
 /// How often a new login is tested. The probe's own connection can outlast a password or a permission.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(10);
+/// An older answer says nothing about the present.
+const RECENT: Duration = Duration::from_secs(2);
 /// Reported for a listed replica that is neither a standby nor promoted.
 const NOT_PHYSICAL: &str =
     "the instance is read-only but not in recovery, so it is not a physical replica and cannot be promoted";
@@ -27,10 +30,17 @@ impl Observer {
                 .filter(|(i, _)| i.standing == InstanceMembership::Serving && !i.address.is_empty())
             {
                 Some(recorded) => {
+                    let address = recorded.0.address.clone();
                     if let Err(failure) = self.poll_loop(&name, recorded).await {
+                        // The trouble may be this host's own, such as a missing file.
+                        let is_rejected =
+                            matches!(failure, ProbeError::Trouble(_)) && listens(&address).await;
                         self.watch(&name, |w| match failure {
                             ProbeError::Trouble(_) => {
-                                (w.silent, w.rejected) = (Duration::ZERO, Some(Instant::now()))
+                                w.silent = Duration::ZERO;
+                                if is_rejected {
+                                    w.rejected = Some(Instant::now());
+                                }
                             }
                             ProbeError::Stopped(_) => w.stopped = Some(Instant::now()),
                             ProbeError::Recovering(_) => w.recovering = Some(Instant::now()),
@@ -68,7 +78,9 @@ impl Observer {
             self.record_error(name, "sql", is_logical.then(|| NOT_PHYSICAL.into()));
             self.watch(name, |w| {
                 let before = std::mem::replace(&mut w.answer, (!is_logical).then_some((answer, asked)));
-                if !answer.wrote && before.is_some_and(|(before, _)| before.lsn < answer.lsn) {
+                if !answer.wrote
+                    && before.is_some_and(|(before, at)| before.lsn < answer.lsn && at.elapsed() < RECENT)
+                {
                     w.moved = Some(asked);
                 }
                 w.silent = Duration::ZERO;
@@ -82,8 +94,7 @@ impl Observer {
     pub(super) async fn test_logins(self: Arc<Self>, name: NodeId) {
         loop {
             sleep(LOGIN_INTERVAL).await;
-            let is_connected =
-                self.watch(&name, |w| w.answer.is_some_and(|(_, at)| at.elapsed() < Duration::from_secs(2)));
+            let is_connected = self.watch(&name, |w| w.answer.is_some_and(|(_, at)| at.elapsed() < RECENT));
             let mut failure = None;
             if let Some((instance, policy)) = self.recorded(&name).filter(|_| is_connected) {
                 let test = async {
@@ -96,4 +107,8 @@ impl Observer {
             self.record_error(&name, "login", failure);
         }
     }
+}
+
+async fn listens(address: &str) -> bool {
+    matches!(timeout(Duration::from_millis(500), TcpStream::connect(address)).await, Ok(Ok(_)))
 }

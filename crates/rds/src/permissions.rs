@@ -35,5 +35,12 @@ pub async fn denied(aws: &Aws, instance: &InstanceId) -> Result<Vec<&'static str
     for operation in [RdsAction::Promote(1), RdsAction::MultiAz(false), RdsAction::Stop, creation] {
         results.push(aws.order(&RdsRequest { id: absent.clone(), operation }, || true).await);
     }
-    Ok(results.iter().filter_map(|result| result.as_ref().err()?.denied_call()).collect())
+    let mut denied = Vec::new();
+    for why in results.into_iter().filter_map(Result::err) {
+        if why.is_throttled() || !matches!(why, Error::Refused { .. }) {
+            return Err(why);
+        }
+        denied.extend(why.denied_call());
+    }
+    Ok(denied)
 }

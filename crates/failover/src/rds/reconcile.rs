@@ -53,7 +53,9 @@ pub fn survey(
     let recorded = fleet.instances.get_mut(primary_name)?;
     let is_replaced = !is_same(recorded, primary);
     // An older write may have gone to the former instance.
-    let is_written = observers.answer(primary_name).is_some_and(|(answer, age)| answer.wrote && age < 1000);
+    let is_written = observers
+        .answer(primary_name)
+        .is_some_and(|(answer, age)| answer.wrote && !answer.is_read_only && age < 1000);
     let is_unconfirmed = observers.state.level >= MANUAL_PROMOTION_LEVEL
         && (is_replaced || (recorded.is_unconfirmed && !is_written));
     if is_replaced && phase != Phase::Elected {

@@ -30,6 +30,8 @@ pub struct Ages {
     pub tried: u64,
     /// Time since the primary's last sign of life; `None` if it has given none since it last answered.
     pub quiet: Option<u64>,
+    /// Time since the end of the last sign of life that has no limit.
+    pub unlimited: Option<u64>,
 }
 
 /// What shows that a silent primary may return.
@@ -71,7 +73,6 @@ pub(super) fn sign_of_life(observers: &Observers<'_>) -> Option<SignOfLife> {
     let work = match condition(status) {
         _ if reported(|s| s.is_replaced) => return lasting("its name now belongs to another instance"),
         DownOnPurpose => return lasting(&format!("its RDS status is '{status}'")),
-        Broken => return None,
         _ if seen(|s| s.recovering_ms) => return lasting("it has yet to finish starting"),
         _ if reported(|s| s.failing_over) => {
             format!("to finish its {} of {name}", if multi_az { "Multi-AZ failover" } else { "recovery" })
@@ -83,6 +84,7 @@ pub(super) fn sign_of_life(observers: &Observers<'_>) -> Option<SignOfLife> {
             format!("to finish its backup of {name}")
         }
         _ if seen(|s| s.stopped_ms) => format!("to restart {name}, whose host is running"),
+        _ if seen(|s| s.rejected_ms) => format!("to make {name} usable: it answers, but rejects logins"),
         _ => return None,
     };
     Some(SignOfLife::Limited(work))
@@ -101,8 +103,10 @@ pub(super) fn wait_for_recovery(observers: &Observers<'_>, ages: Ages) -> Result
     };
     match sign_of_life(observers) {
         Some(SignOfLife::Lasting(what)) => return Err(what),
-        Some(SignOfLife::Limited(what)) => return wait(ages.closed, policy.work_limit_ms(), what),
-        None if condition(status) == Broken => return Ok(()),
+        Some(SignOfLife::Limited(what)) => {
+            let elapsed_ms = ages.closed.min(ages.unlimited.unwrap_or(u64::MAX));
+            return wait(elapsed_ms, policy.work_limit_ms(), what);
+        }
         None => {}
     }
     if let Some(quiet_ms) = ages.quiet {
@@ -113,7 +117,7 @@ pub(super) fn wait_for_recovery(observers: &Observers<'_>, ages: Ages) -> Result
         )?;
     }
     // RDS reports a Multi-AZ failover late.
-    if multi_az {
+    if multi_az && condition(status) != Broken {
         return wait(ages.closed, policy.patience_ms, format!("to fail {name} over to its Multi-AZ standby"));
     }
     let is_current = |age: u64| age < gone_ms(observers, ages);

@@ -4,7 +4,7 @@ use cluster::rds::Observers;
 use cluster::state::Phase;
 use cluster::{Term, Time};
 
-use super::recovery::{Ages, sign_of_life};
+use super::recovery::{Ages, SignOfLife, sign_of_life};
 
 /// When this observer first saw the current outage, phase and promotion attempt. A restart resets these
 /// timers, which lengthens most waits and raises loss estimates.
@@ -14,6 +14,7 @@ pub struct Timers {
     phase: Option<((Term, Phase), Time)>,
     tried: Option<((Term, u32), Time)>,
     last_sign: Option<Time>,
+    last_unlimited_sign: Option<Time>,
 }
 
 impl Timers {
@@ -21,7 +22,11 @@ impl Timers {
         let (leadership, fleet) = (&observers.state.leadership, observers.fleet);
         let is_open = leadership.phase == Phase::Open;
         let closed = age(&mut self.closed, (fleet.opened, is_open), now);
-        if sign_of_life(observers).is_some() {
+        let sign = sign_of_life(observers);
+        if matches!(sign, Some(SignOfLife::Lasting(_))) {
+            self.last_unlimited_sign = Some(now);
+        }
+        if sign.is_some() {
             self.last_sign = Some(now);
         } else if observers.answer(&fleet.primary).is_some_and(|(_, age)| age < 1000) {
             self.last_sign = None;
@@ -31,6 +36,7 @@ impl Timers {
             phase: age(&mut self.phase, (leadership.term, leadership.phase), now),
             tried: age(&mut self.tried, (leadership.term, fleet.tries), now),
             quiet: self.last_sign.map(|at| elapsed_ms(at, now)),
+            unlimited: self.last_unlimited_sign.map(|at| elapsed_ms(at, now)),
         }
     }
 }

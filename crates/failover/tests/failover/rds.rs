@@ -124,8 +124,7 @@ impl RdsFixture {
         let mut told = String::new();
         for _ in 0..10 {
             let phase = if self.state.leadership.phase == Phase::Elected { 0 } else { closed };
-            match self.ask(|panel| decide(panel, &node("o1"), Ages { closed, phase, tried: 0, quiet: None }))
-            {
+            match self.ask(|panel| decide(panel, &node("o1"), Ages { closed, phase, ..Ages::default() })) {
                 Ok(Some(step)) => {
                     told += &format!("{step}; ");
                     self.take(self.state.revision, step).expect("what is decided is accepted");
@@ -174,7 +173,7 @@ fn promotion_requires_that_most_observers_lost_the_primary_and_none_can_write() 
 #[test]
 fn failover_waits_while_the_primary_may_be_alive_or_recovering() {
     type Case = (fn(&mut RdsFixture), &'static str, Option<u64>);
-    let cases: [Case; 24] = [
+    let cases: [Case; 25] = [
         (
             |w| w.set_aws_status_once("shop", 900, |s| s.backing_up = true),
             "to finish its backup",
@@ -202,6 +201,7 @@ fn failover_waits_while_the_primary_may_be_alive_or_recovering() {
         (|w| w.set_aws_status("shop", |s| s.restarting = true), "finish starting", Some(1_200_000)),
         (|w| w.see(&["o2"], "shop", |s| s.recovering_ms = Some(0)), "finish starting", None),
         (|w| w.see(&["o2"], "shop", |s| s.stopped_ms = Some(0)), "whose host is running", Some(1_200_000)),
+        (|w| w.see(&["o2"], "shop", |s| s.rejected_ms = Some(0)), "rejects logins", Some(1_200_000)),
         (|w| w.policy().patience_ms = 300_000, "a sign of life", Some(45_000)),
         (|w| w.policy().manual_promotion = true, "'tanist failover", None),
         (|w| w.set_aws_status("shop", |s| s.status = "storage-full".into()), "'storage-full'", None),
@@ -299,6 +299,22 @@ fn isolated_observer_routes_to_no_primary() {
         world.seen.remove(&node(gone));
         assert_eq!(world.ask(|panel| panel.may_route_to_primary()), may_route_to_primary);
     }
+}
+
+#[test]
+fn isolated_observer_routes_while_every_replica_keeps_up() {
+    let mut world = RdsFixture::with_silent_primary();
+    world.state.level = cluster::state::LEVEL;
+    world.seen.retain(|observer, _| *observer == node("o1"));
+    let mut may_route = |name, lag_ms| {
+        world.see(&["o1"], name, |s| {
+            *s = InstanceObservation { moved_ms: Some(0), ..answering(false, 9, lag_ms) }
+        });
+        world.ask(|panel| panel.may_route_to_primary())
+    };
+    assert_eq!([may_route("near", 0), may_route("far", 0), may_route("far", 9000)], [false, true, false]);
+    world.state.rds.as_mut().expect("it is over RDS").instances.retain(|name, _| *name == node("shop"));
+    assert!(!world.ask(|panel| panel.may_route_to_primary()));
 }
 
 #[test]

@@ -44,7 +44,8 @@ fn restart_without_event(world: &mut World, rng: &mut Rng) {
 }
 
 fn brief_silence(world: &mut World, rng: &mut Rng) {
-    hold(world, rng, Server::Dark, "available", 40);
+    let status = *rng.of(&["available", "incompatible-parameters"]);
+    hold(world, rng, Server::Dark, status, 40);
 }
 
 /// The event comes late, and so does the new address.
@@ -70,7 +71,10 @@ fn maintenance(world: &mut World, rng: &mut Rng) {
 
 fn full_disk(world: &mut World, rng: &mut Rng) {
     let server = *rng.of(&[Server::Dark, Server::Stopped]);
-    hold(world, rng, server, "storage-full", 200);
+    // Some last beyond the limit for the modification that ends them.
+    let seconds_max = if rng.chance(50) { 2_400 } else { 200 };
+    hold(world, rng, server, "storage-full", seconds_max);
+    hold(world, rng, Server::Dark, "modifying", 30);
 }
 
 /// Gives the instance at `at` a name that no other has.

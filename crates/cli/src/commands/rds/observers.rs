@@ -146,6 +146,10 @@ pub async fn policy(client: &Client, args: &PolicyArgs, json: bool) -> Result<Ex
         return output::finish(json, &new, &render(&new));
     }
     let done = client.call(endpoints::set_rds_policy(&new).idempotent()).await?;
+    // An earlier release ignores the field.
+    if new.manual_promotion && client.current_status().await?.rds.is_some_and(|set| !set.manual_promotion) {
+        anyhow::bail!("TAN0905: promotion is still automatic. Upgrade all observers first");
+    }
     output::finish(json, &output::with_changed(&new, done.changed)?, &render(&new))
 }
 
