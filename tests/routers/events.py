@@ -100,10 +100,11 @@ def routers_restart(site: Installation, _: Clients) -> None:
     site.tanist("router", "forget", "lb")
     wait_until(lambda: not any(router["name"] == "lb" for router in site.status()["routers"]), "lb to be forgotten")
     site.switch_over(site.standby())
-    site.start("steer")
-    wait_until(lambda: f"host={site.primary()}." in Path("tanist.ini").read_text(), "PgBouncer's file")
+    wait_until(site.is_whole, "the former primary to return")
     for name in routers[1:]:
         site.start(name)
+    wait_until(lambda: "exec_on_query" in Path("pgbouncer.log").read_text(), "PgBouncer to refuse the standby")
+    site.start("steer")
 
 
 def name_server_away(site: Installation, _: Clients) -> None:

@@ -37,6 +37,7 @@ tcp_user_timeout = 2200
 tcp_keepidle = 1
 tcp_keepintvl = 1
 server_login_retry = 0.2
+dns_nxdomain_ttl = 1
 %include tanist.ini
 """
 STEER = """cluster = "{dir}/lb/proxy.toml"

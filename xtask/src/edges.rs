@@ -26,7 +26,7 @@ pub const EDGES: &[(&str, &[&str])] = &[
     ("postgres", &["test-support", "guard", "wal", "wire", "os", "text-file", "cluster"]),
     ("backup", &["test-support", "postgres", "guard", "wal", "os", "text-file", "failover", "cluster"]),
     ("rds", &["text-file", "cluster"]),
-    ("integrations", &["cluster", "reference-page"]),
+    ("integrations", &["cluster", "route", "reference-page"]),
     ("store", &["test-support", "http-client", "consensus", "peers", "text-file", "cluster"]),
     // Programs.
     ("doctor", &["assess", "api", "cluster"]),

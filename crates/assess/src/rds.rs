@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use cluster::NodeId;
 use cluster::Problem;
 use cluster::rds::InstanceMembership::{Deposed, Orphan, Serving, Wanted};
-use cluster::rds::observation::REACH_MS;
+use cluster::rds::observation::{NOT_FOUND, REACH_MS};
 use cluster::rds::{OBSERVERS_MIN, Observers, RdsInstance};
 use cluster::state::Phase;
 use documents::failover_readiness::FailoverReadiness;
@@ -61,6 +61,13 @@ fn not_writable(observers: &Observers<'_>) -> Problem {
         let what = format!("{} is read-only", observers.fleet.primary);
         let advice =
             "wait if a blue/green switchover is running; otherwise reset default_transaction_read_only";
+        return Problem::new("TAN0610", what, advice);
+    }
+    let primary = &observers.fleet.primary;
+    let is_missing = observers.aws_status(primary).is_some_and(|(said, _)| said.status == NOT_FOUND);
+    if is_missing && observers.state.leadership.phase == Phase::Open {
+        let what = format!("RDS has no instance with the name of the primary, {primary}");
+        let advice = "if it was renamed, give it or a restored instance that name; to use another name, run 'tanist rds init' again";
         return Problem::new("TAN0610", what, advice);
     }
     let is_waiting =

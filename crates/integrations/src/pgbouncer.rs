@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::PathBuf;
 
+use route::readable::END_SESSION_ON_STANDBY;
 use serde::Deserialize;
 
 use crate::Address;
@@ -55,7 +56,8 @@ fn hold_s() -> u64 {
 }
 
 /// Renders the included file for the primary at `leader`. Without `databases`, it has only the fallback
-/// entry.
+/// entry. PgBouncer may reach `leader` after it has become a standby, so each new server connection checks that,
+/// unless the database has its own `connect_query`.
 #[must_use]
 pub fn ini(cluster: &str, leader: &Address, databases: Option<&BTreeMap<String, String>>) -> String {
     let cluster = one_line(cluster);
@@ -64,7 +66,11 @@ pub fn ini(cluster: &str, leader: &Address, databases: Option<&BTreeMap<String, 
     for (name, more) in databases.cloned().unwrap_or_else(all) {
         let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-*".contains(c));
         let name = if is_plain { name } else { format!("'{name}'") };
-        let line = format!("{name} = host={} port={} {more}", leader.host, leader.port);
+        let mut line = format!("{name} = host={} port={} ", leader.host, leader.port);
+        if !more.contains("connect_query") {
+            let _ = write!(line, "connect_query='{END_SESSION_ON_STANDBY}' ");
+        }
+        line += &more;
         let _ = writeln!(out, "{}", line.trim_end());
     }
     out
@@ -83,10 +89,10 @@ mod tests {
             hold_s: 1,
         };
         let leader = Address::parse("db1:5432").unwrap();
-        let text = ini("a\n[users]", &leader, Some(&with("; my shop", "").databases));
+        let text = ini("a\n[users]", &leader, Some(&with("; my shop", "connect_query=a").databases));
         assert_eq!(
             text.lines().skip(1).collect::<Vec<_>>(),
-            ["[databases]", "'; my shop' = host=db1 port=5432"]
+            ["[databases]", "'; my shop' = host=db1 port=5432 connect_query=a"]
         );
         for (name, settings) in [("it's", ""), ("a\nb", ""), ("a", "password=hush\n[users]")] {
             assert!(!with(name, settings).check().unwrap_err().contains("hush"));

@@ -105,7 +105,7 @@ impl ProbeLogin {
 
     /// Tests the login, in a session that is not mistaken for the observer's own.
     pub async fn test(mut self) -> Result<(), ProbeError> {
-        self.config.application_name("tanist login check");
+        self.config.application_name("tanist-login-check");
         self.connect().await.map(drop)
     }
 

@@ -15,6 +15,9 @@ use crate::routes::{RouteMember, RouteRole};
 /// The default of the proxy setting `pool.lag_ms_max`.
 pub const LAG_MS_MAX: u64 = 10_000;
 
+/// The `connect_query` with which PgBouncer refuses a standby. It ignores errors of that query, so the session ends itself.
+pub const END_SESSION_ON_STANDBY: &str = "SELECT pg_catalog.pg_terminate_backend(pg_catalog.pg_backend_pid()) WHERE pg_catalog.pg_is_in_recovery()";
+
 /// When each standby was last seen to stream, in points of time of type `T`.
 #[derive(Clone, Debug)]
 pub struct Staleness<T>(BTreeMap<NodeId, T>);

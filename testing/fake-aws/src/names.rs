@@ -7,10 +7,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::tls::WILDCARD;
 use crate::world::{Cloud, Fleet, Instance};
 
-/// Certificates name this, besides their address.
-pub const WILDCARD: &str = "*.rds.test";
 const POLL: Duration = Duration::from_millis(20);
 
 /// The host that RDS reports as the instance's endpoint.

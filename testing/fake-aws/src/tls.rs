@@ -7,6 +7,9 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::TlsAcceptor;
 
+/// Certificates name this, besides their address.
+pub const WILDCARD: &str = "*.rds.test";
+
 pub struct RootCa(CertifiedIssuer<'static, KeyPair>);
 
 impl RootCa {
@@ -23,7 +26,7 @@ impl RootCa {
 
     pub fn acceptor(&self, address: IpAddr) -> Result<TlsAcceptor, Box<dyn std::error::Error>> {
         let key = KeyPair::generate()?;
-        let mut parameters = CertificateParams::new([address.to_string(), crate::names::WILDCARD.into()])?;
+        let mut parameters = CertificateParams::new([address.to_string(), WILDCARD.into()])?;
         parameters.distinguished_name.push(DnType::CommonName, address.to_string());
         let chain = vec![parameters.signed_by(&key, &self.0)?.der().clone()];
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());

@@ -70,38 +70,9 @@ pub fn survey(
         return (fleet.instances != observers.fleet.instances)
             .then_some(FleetChange::Survey(fleet.instances));
     }
-    fleet.instances.retain(|name, agreed| {
-        let Some(now) = described.get(name) else { return true };
-        let is_there = now.status != NOT_FOUND;
-        let belongs = is_there && (name == primary_name || now.source.as_ref() == Some(&primary.instance.id));
-        match agreed.standing {
-            Serving if name != primary_name && exclusion(now, primary).is_some() => {
-                return false;
-            }
-            Serving | Wanted if belongs => *agreed = now.instance.clone(),
-            // Keep a replica while the primary still lists it, or it would just be added again.
-            Serving => {
-                return name == primary_name || primary.replicas.contains(&agreed.id);
-            }
-            // An unrelated instance has the name planned for the new replica, so choose another.
-            Wanted if is_ready(&now.status) && now.instance.id == agreed.id => agreed.id = agreed.id.other(),
-            Wanted => {}
-            // The replica was promoted. Fence it if this cluster requested that promotion and then abandoned
-            // it; otherwise stop tracking it.
-            Orphan if is_there && now.source.is_none() => {
-                agreed.standing = Deposed(observers.state.leadership.term);
-                return agreed.was_accepted;
-            }
-            // Fencing is complete. Forget the instance, so that an operator can start it again undisturbed.
-            Deposed(term) if now.status == "stopped" && agreed.id == agreed.id.deposed(term) => {
-                return false;
-            }
-            Deposed(_) | Orphan if is_there && is_same(agreed, now) => {
-                agreed.id = now.instance.id.clone();
-            }
-            Deposed(_) | Orphan => return false,
-        }
-        true
+    fleet.instances.retain(|name, agreed| match described.get(name) {
+        Some(now) => update(observers, primary, name, agreed, now),
+        None => true,
     });
     fleet.instances.get_mut(primary_name)?.is_unconfirmed = is_unconfirmed;
     let joins = |one: &&InstanceDescription| {
@@ -112,6 +83,47 @@ pub fn survey(
         fleet.add(replica, &observers.state.members);
     }
     (fleet.instances != observers.fleet.instances).then_some(FleetChange::Survey(fleet.instances))
+}
+
+/// Brings the record `agreed` up to date with `now`. Returns whether the instance stays in the list.
+fn update(
+    observers: &Observers<'_>,
+    primary: &InstanceDescription,
+    name: &NodeId,
+    agreed: &mut RdsInstance,
+    now: &InstanceDescription,
+) -> bool {
+    let primary_name = &observers.fleet.primary;
+    let is_there = now.status != NOT_FOUND;
+    let belongs = is_there && (name == primary_name || now.source.as_ref() == Some(&primary.instance.id));
+    match agreed.standing {
+        Serving if name != primary_name && exclusion(now, primary).is_some() => {
+            return false;
+        }
+        Serving | Wanted if belongs => *agreed = now.instance.clone(),
+        // Keep a replica while the primary still lists it, or it would just be added again.
+        Serving => {
+            return name == primary_name || primary.replicas.contains(&agreed.id);
+        }
+        // An unrelated instance has the name planned for the new replica, so choose another.
+        Wanted if is_ready(&now.status) && now.instance.id == agreed.id => agreed.id = agreed.id.other(),
+        Wanted => {}
+        // The replica was promoted. Fence it if this cluster requested that promotion and then abandoned
+        // it; otherwise stop tracking it.
+        Orphan if is_there && now.source.is_none() => {
+            agreed.standing = Deposed(observers.state.leadership.term);
+            return agreed.was_accepted;
+        }
+        // Fencing is complete. Forget the instance, so that an operator can start it again undisturbed.
+        Deposed(term) if now.status == "stopped" && agreed.id == agreed.id.deposed(term) => {
+            return false;
+        }
+        Deposed(_) | Orphan if is_there && is_same(agreed, now) => {
+            agreed.id = now.instance.id.clone();
+        }
+        Deposed(_) | Orphan => return false,
+    }
+    true
 }
 
 /// Whether the name still belongs to the recorded instance.

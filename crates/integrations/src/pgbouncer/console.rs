@@ -268,7 +268,9 @@ mod tests {
         let leader = Address { host: "db2".to_string(), port: 5433 };
         replace(&path, &ini("demo", &leader, Some(&databases))).unwrap();
         let text = fs::read_to_string(&path).unwrap();
-        assert!(text.ends_with("[databases]\nshop = host=db2 port=5433 pool_size=5\n"), "{text}");
+        let check = route::readable::END_SESSION_ON_STANDBY;
+        let entry = format!("[databases]\nshop = host=db2 port=5433 connect_query='{check}' pool_size=5\n");
+        assert!(text.ends_with(&entry), "{text}");
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }

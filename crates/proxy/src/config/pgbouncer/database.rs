@@ -84,6 +84,8 @@ fn database(
                     entry.place
                 ));
             }
+            // `tanist steer` wrote this. It would end the sessions of the read port.
+            "connect_query" if value == route::readable::END_SESSION_ON_STANDBY => {}
             "connect_query" => statements.push(value.clone()),
             // PgBouncer sends these at login, before its connect_query.
             "client_encoding" | "datestyle" | "timezone" => {
