@@ -33,8 +33,7 @@ class Observed:
             self.add(name, f"join --token {stage.tanist(f'member add {name} --json')['token']}")
         self.until("all to be well", lambda s: not s["problems"] and len(streaming(s)) == 1 + far)
         self.start_proxy()
-        self.writer = threading.Thread(target=self.write, daemon=True)
-        self.writer.start()
+        self.start_writer()
         stage.callback(self.stopping.set)
         stage.push(lambda failure, *_: failure and print(self.status()))
         self.writes_flow()
@@ -72,11 +71,16 @@ class Observed:
     def sql(self, statement, **otherwise):
         return sql(statement, **self.login | otherwise)
 
+    def start_writer(self):
+        self.stopping.clear()
+        self.writer = threading.Thread(target=self.write, daemon=True)
+        self.writer.start()
+
     def write(self):
         """Over one connection from beginning to end."""
         connection = psycopg2.connect(dbname="app", **self.login)
         connection.autocommit = True
-        for n in itertools.count():
+        for n in itertools.count(max(self.acknowledged, default=-1) + 1):
             if self.stopping.wait(0.02) or connection.closed:
                 return
             try:

@@ -5,6 +5,7 @@ import json
 import re
 import shlex
 import subprocess
+import threading
 from typing import Any
 
 from observed import ROLES, Observed, streaming
@@ -40,13 +41,20 @@ def clients_follow_a_blue_green_switchover_and_a_restore_by_rename(stage: Any) -
         DBInstanceIdentifier="shop-green-abc123", SourceDBInstanceIdentifier="shop", EnableIAMDatabaseAuthentication=True
     )
     fake.settle()
-    fake.timings(dns_ms=4000)
-    fake.fault("blue-green", ["shop", "shop-green-abc123"])
+    rds.modify_db_instance(DBInstanceIdentifier="shop-green-abc123", BackupRetentionPeriod=1, ApplyImmediately=True)
+    fake.settle()
+    fake.timings(dns_ms=4000, modify_ms=4000)
+    # RDS terminates blue's sessions, which disconnects a client in mid-statement, with or without the proxy.
+    shop.stopping.set()
+    shop.writer.join()
+    threading.Thread(target=fake.fault, args=("blue-green", ["shop", "shop-green-abc123"])).start()
+    shop.complains("shop is read-only")
+    shop.start_writer()
     wait_until("a write to blue", lambda: any(error.pgcode == "25006" for error in shop.errors))
     shop.led_by("shop")
     shop.until("the replica of blue to leave", lambda s: "near" not in [m["name"] for m in s["members"]])
 
-    fake.timings(dns_ms=0)
+    fake.timings(dns_ms=0, modify_ms=200)
     fake.add_replica("copy")
     stage.create("restored", EnableIAMDatabaseAuthentication=True)
     shop.until("the new replica", lambda s: streaming(s) == ["copy"])
@@ -65,7 +73,7 @@ def a_restart_and_rotated_passwords_cost_only_their_own_time(stage: Any) -> None
     fake = shop.fake
     shop.secret("password", "master-password")
     stage.tanist("rds policy --user master --password-file password")
-    wait_until("the new logins", lambda: len(fake.sql("shop", "SELECT FROM pg_stat_activity WHERE usename = 'master'")) >= 3)
+    wait_until("the new logins", lambda: len(fake.sql("shop", "SELECT pid FROM pg_stat_activity WHERE usename = 'master'")) >= 3)
     fake.sql("shop", "ALTER ROLE master PASSWORD 'rotated'")
     shop.complains("a new login fails")
     fake.fault("crash", "shop")
