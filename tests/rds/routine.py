@@ -54,7 +54,7 @@ def clients_follow_a_blue_green_switchover_and_a_restore_by_rename(stage: Any) -
     shop.led_by("shop")
     shop.until("the replica of blue to leave", lambda s: "near" not in [m["name"] for m in s["members"]])
 
-    fake.timings(dns_ms=0, modify_ms=200)
+    fake.timings(dns_ms=0, modify_ms=300)
     fake.add_replica("copy")
     stage.create("restored", EnableIAMDatabaseAuthentication=True)
     shop.until("the new replica", lambda s: streaming(s) == ["copy"])

@@ -45,6 +45,8 @@ class Clients:
         def export(host: str, *options: str, driver: str = "libpq") -> str:
             return site.tanist("export", "libpq", "--user", "shop", "--driver", driver, "--host", host, *options)
 
+        # Until then, the HAProxy that only polls may not have noticed a crash.
+        self.unchecked_until = 0.0
         lb = site.address["lb"]
         plain = "postgresql://shop@{}/postgres?connect_timeout=2".format
         self.routers = [
@@ -72,7 +74,7 @@ class Clients:
         commits = [at for router in self.routers for at, _ in router.outcomes("commit", 0)]
         found = []
         for router in self.routers:
-            if router.outcomes("standby", since):
+            if router.outcomes("standby", max(since, self.unchecked_until) if router.name == "haproxy" else since):
                 found.append(f"a write through {router.name} reached a standby")
             # A commit follows its update by a moment, or by as long as a lock delayed the reply.
             ages = [at - commit for at, seen in router.outcomes("read", since) if at - seen > STALE_SECONDS_MAX

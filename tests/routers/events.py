@@ -11,6 +11,7 @@ from installation import MEMBERS, SPARE, Installation, wait_until
 
 # Long enough for a standby to count as stale.
 FAULT_SECONDS = STALE_SECONDS_MAX + 4
+THREE_CHECKS_SECONDS = 1
 
 
 @contextlib.contextmanager
@@ -31,11 +32,12 @@ def switchover(site: Installation, _: Clients) -> None:
     site.switch_over(site.standby())
 
 
-def crash(site: Installation, _: Clients) -> None:
+def crash(site: Installation, clients: Clients) -> None:
     term = site.status()["term"]
     pid = Path(site.primary(), "data/pgdata/postmaster.pid").read_text().split()[0]
     with contextlib.suppress(RuntimeError):
         site.sql(site.primary(), f"copy (select) to program 'kill -9 {pid}'")
+    clients.unchecked_until = time.time() + THREE_CHECKS_SECONDS
     wait_until(lambda: site.status()["term"] > term, "a failover")
 
 
