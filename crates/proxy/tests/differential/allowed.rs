@@ -90,7 +90,14 @@ pub const ALLOWED: &[AllowedDifference] = &[
     },
     AllowedDifference {
         reason: "an unnamed statement that is kept across a Sync is parsed again",
-        applies: |at| at.history.stale_unnamed.then_some(Extent::Step),
+        applies: |at| {
+            // PostgreSQL refuses a changed result type, and describes the former types.
+            let describes = |replies: &[Reply]| {
+                replies.first().is_some_and(|first| first.to_string().starts_with("Columns("))
+            };
+            let has_new_types = is_error(at.direct, "0A000") || describes(at.direct) && describes(at.proxied);
+            (at.history.stale_unnamed && has_new_types).then_some(Extent::Step)
+        },
     },
     AllowedDifference {
         reason: "statements after a RESET in the same request see the server's default, not the startup value",
@@ -185,7 +192,9 @@ pub fn compare(history: &History, direct: &[Reply], proxied: &[Reply], used: &mu
         if at.direct.is_empty() && at.proxied.is_empty() {
             // Parsed again, this statement rounds its parameter to the column's new type, which only the data shows.
             let may_round = history.stale_unnamed && at.ran(&["INSERT INTO prices (id, amount) VALUES ($1"]);
-            return if may_round { Verdict::Diverged } else { Verdict::Same };
+            // The proxy takes this for RESET ROLE, which later steps may show.
+            let may_keep_role = at.ran(&["lib.become('NONE')"]) && at.started_with("role=");
+            return if may_round || may_keep_role { Verdict::Diverged } else { Verdict::Same };
         }
         let found = ALLOWED.iter().enumerate().find_map(|(index, rule)| Some((index, (rule.applies)(&at)?)));
         let Some((index, extent)) = found else { return Verdict::Different };

@@ -39,7 +39,7 @@ pub fn generate(seed: u64, enabled: &[&'static Feature]) -> Workload {
             steps.push(Step { client, action });
         }
     }
-    Workload { user, steps }
+    Workload { user: user.to_string(), steps }
 }
 
 struct Generator {

@@ -10,6 +10,7 @@ mod generate;
 #[path = "../proxy/harness.rs"]
 mod harness;
 mod history;
+mod regressions;
 mod run;
 mod servers;
 mod sessions;
@@ -24,9 +25,8 @@ use run::Counts;
 use statements::{FEATURES, Feature};
 
 const QUICK_SEEDS: &str = "1..151";
-/// Seeds that once found a fault. They run with the quick set.
-const REGRESSION_SEEDS: [u64; 14] =
-    [715, 997, 1202, 2007, 2470, 1659, 1725, 2678, 4744, 5211, 5300, 5795, 6478, 6552];
+/// The share of workloads that may end at an allowed difference.
+const DIVERGED_PERCENT_MAX: u64 = 6;
 const PROGRESS_INTERVAL: u64 = 500;
 /// Seeds are shared among this many servers at most, one for each core.
 const SERVERS_MAX: usize = 4;
@@ -38,7 +38,6 @@ fn generated_workloads_get_the_same_results_through_the_proxy() {
         count.parse().expect("TANIST_DIFFERENTIAL_FAILURES must be the number of differences to stop at")
     });
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let seeds = seeds.chain(REGRESSION_SEEDS.into_iter().filter(|_| variable("SEEDS").is_none()));
     let threads = seeds.clone().take(cores.min(SERVERS_MAX)).count();
     let (seeds, failed) = (Mutex::new(seeds), Mutex::new(Vec::new()));
     let next = || seeds.lock().unwrap().next().filter(|_| failed.lock().unwrap().len() < failures_max);
@@ -52,7 +51,11 @@ fn generated_workloads_get_the_same_results_through_the_proxy() {
                 run::check(&mut servers, &generate::generate(seed, &features), &mut counts)
             {
                 failed.lock().unwrap().push(seed);
-                println!("seed {seed}:\n{}\n", shrink::shrink(&mut servers, difference));
+                let shrunk = shrink::shrink(&mut servers, difference);
+                println!(
+                    "seed {seed}:\n{shrunk}\nFor regressions/:\n{}\n",
+                    regressions::to_text(&shrunk.workload)
+                );
             }
         }
         counts
@@ -64,6 +67,10 @@ fn generated_workloads_get_the_same_results_through_the_proxy() {
     print_summary(&counts);
     let failed = failed.into_inner().unwrap();
     assert!(failed.is_empty(), "seeds {failed:?} differ; repeat one with TANIST_DIFFERENTIAL_SEEDS=<seed>");
+    let workloads: u64 = counts.iter().map(|count| count.workloads).sum();
+    let diverged: u64 = counts.iter().map(|count| count.diverged).sum();
+    let is_representative = workloads >= 100 && variable("FEATURES").is_none();
+    assert!(!is_representative || diverged * 100 <= workloads * DIVERGED_PERCENT_MAX, "too many ended early");
 }
 
 fn print_summary(counts: &[Counts]) {

@@ -44,8 +44,8 @@ pub fn check(servers: &mut Servers, workload: &Workload, counts: &mut Counts) ->
     servers.end_sessions();
     let contents = servers.contents();
     servers.reset();
-    let mut clients = Clients { port: servers.proxy_port, user: workload.user, all: Default::default() };
-    let mut ran = Workload { user: workload.user, steps: Vec::new() };
+    let mut clients = Clients { port: servers.proxy_port, user: &workload.user, all: Default::default() };
+    let mut ran = Workload { user: workload.user.clone(), steps: Vec::new() };
     let (mut found, mut diverged) = (None, false);
     for ExpectedStep { step, replies, history, locks } in expected {
         let proxied = clients.perform(servers, &step);
@@ -73,7 +73,7 @@ pub fn check(servers: &mut Servers, workload: &Workload, counts: &mut Counts) ->
 }
 
 fn run_directly(servers: &mut Servers, workload: &Workload) -> Vec<ExpectedStep> {
-    let mut clients = Clients { port: servers.postgres.port, user: workload.user, all: Default::default() };
+    let mut clients = Clients { port: servers.postgres.port, user: &workload.user, all: Default::default() };
     let mut histories: [History; CLIENTS] = Default::default();
     let mut pending = workload.steps.clone();
     let mut expected = Vec::new();
@@ -116,13 +116,13 @@ fn wait_until_released(
     (!released).then(|| ("the locks after the last step", direct, servers.locks()))
 }
 
-struct Clients {
+struct Clients<'a> {
     port: u16,
-    user: &'static str,
+    user: &'a str,
     all: [Option<Client>; CLIENTS],
 }
 
-impl Clients {
+impl Clients<'_> {
     /// Runs one step and returns its replies. A client that is not connected connects first, without startup
     /// parameters.
     fn perform(&mut self, servers: &mut Servers, step: &Step) -> Vec<Reply> {

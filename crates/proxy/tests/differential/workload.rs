@@ -2,23 +2,25 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 pub const CLIENTS: usize = 3;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Workload {
     /// All clients log in as this user, so they share one pool.
-    pub user: &'static str,
+    pub user: String,
     pub steps: Vec<Step>,
 }
 
 /// One client acts and reads all replies before the next step begins.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Step {
     pub client: usize,
     pub action: Action,
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Action {
     /// Disconnects if connected, then connects with these `name=value` startup parameters.
     Connect(Vec<String>),
@@ -32,7 +34,7 @@ pub enum Action {
     Terminate(Request),
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Request {
     /// One Query message with these statements.
     Simple(Vec<String>),
@@ -40,7 +42,7 @@ pub enum Request {
     Extended(Vec<Message>),
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Message {
     Parse {
         name: String,
