@@ -40,6 +40,7 @@ mod majors;
 mod manual_promotion;
 mod members;
 mod metrics;
+mod mixed_load;
 mod network;
 mod notifications;
 mod offboarding;

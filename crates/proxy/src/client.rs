@@ -7,6 +7,7 @@ mod admission;
 mod assign;
 mod cancel;
 pub(crate) mod context;
+mod departure;
 pub(crate) mod global;
 mod heartbeat;
 pub(crate) mod info;
@@ -63,6 +64,7 @@ pub struct Client {
     session: Session,
     server: Option<Box<PooledServer>>,
     waiting: Option<Rc<Waiter>>,
+    delayed: Option<Box<departure::DelayedInput>>,
     commit_lookup: Option<Rc<RefCell<Option<CommitOutcome>>>>,
     control: Rc<ClientControl>,
     info: Rc<ClientInfo>,
@@ -128,6 +130,7 @@ impl Client {
             session,
             server: None,
             waiting: None,
+            delayed: None,
             commit_lookup: None,
             control,
             info,
@@ -355,6 +358,7 @@ impl Client {
                 &self.ctx.pooler,
                 server,
                 self.session.take_sequence_use(),
+                !self.socket.input.filled().is_empty(),
             );
         }
     }
@@ -370,6 +374,9 @@ impl Client {
     }
 
     fn poll_client(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
+        if self.moving.is_some() || self.lease_wait_since.is_some() {
+            self.watch_for_departure(cx)?;
+        }
         let awaits = self.commit_lookup.is_some()
             || self.waiting.is_some()
             || self.termination.is_some()
@@ -381,7 +388,10 @@ impl Client {
             // A client that has not used its server yet can release it.
             self.fresh = false;
             self.release();
-            self.unread |= self.server.is_none();
+            if self.server.is_some() {
+                self.watch_for_departure(cx)?;
+            }
+            self.unread = true;
             return Ok(self.server.is_none());
         }
         if self.is_on_former_primary() {
@@ -398,6 +408,11 @@ impl Client {
             return Ok(false);
         }
         self.release();
+        if self.leaving && self.stalled && self.session.is_between() {
+            // A pipelining client always has another request.
+            self.send_diagnostic(cx, &Diagnostic::fatal("57P01", ADMIN_SHUTDOWN_MESSAGE));
+            return Err(SessionEnd);
+        }
         let mut progressed = std::mem::take(&mut self.unread) && !self.socket.input.filled().is_empty();
         if !progressed {
             // Stop reading: input would be buffered without limit, and an EOF would drop the waiting
@@ -508,6 +523,7 @@ impl Client {
         let mut out = ctx.out.borrow_mut();
         out.clear();
         let mut statement_cache = ctx.statement_cache.borrow_mut();
+        self.session.stop_at_boundaries(!self.fresh && self.needs_boundary());
         let source = self.socket.input.filled();
         let backend = self.server.as_mut().map(|s| &mut s.backend);
         self.session.refuse_pins(self.pool.refuses_pins.get());
@@ -526,6 +542,9 @@ impl Client {
             }
             None => Ok(()),
         };
+        if taken.bytes > 0 {
+            self.delayed = None;
+        }
         self.socket.input.consume(taken.bytes);
         self.pool.totals.add(PoolStat::Received, taken.bytes as u64);
         self.socket.send(cx, &out.to_client, &[]).map_err(|_| SessionEnd)?;

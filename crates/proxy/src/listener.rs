@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use subtle::ConstantTimeEq;
 use tokio::time::timeout;
 use wire::back::Diagnostic;
-use wire::start::{self, Encryption, InitialMessage, PacketStatus, Startup};
+use wire::start::{self, Encryption, InitialMessage, PacketStatus, StartError, Startup};
 
 use crate::admin;
 use crate::base::control::ClientSignal;
@@ -116,6 +116,8 @@ impl Acceptor {
                     continue;
                 }
                 Ok(PacketStatus::Found { what, bytes_consumed }) => (what, bytes_consumed),
+                // Some drivers send Terminate before the startup message, and cannot handle a reply.
+                Err(StartError::Length) if there.first() == Some(&wire::front::TERMINATE) => return Ok(None),
                 Err(e) => return refuse(&mut socket, e.sqlstate(), &e.to_string()).await,
             };
             match what {

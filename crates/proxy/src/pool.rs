@@ -6,7 +6,6 @@
 mod access;
 pub(crate) mod backoff;
 mod balance;
-mod budget;
 pub(crate) mod context;
 mod database_locks;
 pub(crate) mod failures;
@@ -16,7 +15,6 @@ pub(crate) mod global;
 mod idle;
 mod last_insert;
 mod lifetime;
-mod limits;
 mod load;
 mod login_catalogs;
 pub(crate) mod login_check;
@@ -26,9 +24,12 @@ pub(crate) mod parameter_cache;
 mod pinned;
 pub(crate) mod pooled;
 mod reserve;
+mod scheduling;
 pub(crate) mod server_info;
+mod server_usage;
 pub(crate) mod session_move;
 pub(crate) mod shared;
+pub(crate) mod shared_scheduler;
 mod slow_start;
 mod terminations;
 mod transfer;
@@ -52,6 +53,7 @@ use self::idle::IdleServers;
 use self::load::LoadGuard;
 use self::pooled::{PoolSlot, PooledServer};
 use self::shared::SharedPool;
+use self::shared_scheduler::Ticket;
 use self::slow_start::SlowStart;
 use self::waiter::{WaitGuard, Waiter};
 use self::warm::WarmServers;
@@ -103,9 +105,8 @@ pub struct Pool {
     pub paused: Cell<bool>,
     /// Requests to the primary require a read lease.
     pub strict: Cell<bool>,
-    /// When the pool last checked whether to give up a connection for another pool.
-    pub(crate) yielded: Cell<Instant>,
-    /// The tick in which the pool last had other threads close connections for it.
+    ticket: Ticket,
+    /// The tick in which the pool last had all threads close idle connections for it, unless that has helped.
     asked_for_room: Cell<Option<Instant>>,
     pub retention: Cell<Retention>,
     pub reserve: Cell<ReservePool>,
@@ -145,7 +146,7 @@ impl Pool {
             slow_start: SlowStart::default(),
             lock_watch: LockWatch::new(),
             paused: Cell::new(ctx.global.admin.is_paused(&key.database)),
-            yielded: Cell::new(Instant::now()),
+            ticket: Ticket::new(&ctx.global.scheduler),
             asked_for_room: Cell::default(),
             retention: Cell::new(config.retention(&key.database)),
             reserve: Cell::new(config.reserve(&key.database, &key.user)),
@@ -276,9 +277,9 @@ impl Pool {
         if self.share.access.claim() {
             return self.check_on(ctx, server);
         }
-        if ctx.must_yield(self, &server.address) {
-            drop(server);
-            return ctx.threads.post_others(ctx.index, |ctx| ctx.serve_queues());
+        server.used = ctx.now.get();
+        if ctx.global.scheduler.is_contended() && self.must_yield(&ctx, &server) {
+            return;
         }
         // While logins are paced after a promotion, serve this thread's waiters first. Handing a TLS
         // connection to another thread would close it and cost a new login.
@@ -291,8 +292,18 @@ impl Pool {
             self.idle.push(server);
             return self.serve_queue();
         }
-        server.used = ctx.now.get();
         self.rest(server);
+    }
+
+    /// Whether a client should release `server` at its next transaction boundary, even if it has further requests.
+    #[inline]
+    pub fn wants_back(&self, ctx: &PoolContext, server: &PooledServer) -> bool {
+        let is_contended = self.has_waiters() || self.share.is_asked() || ctx.global.scheduler.is_contended();
+        is_contended
+            || !self.may_keep(&ctx.routing.borrow(), server)
+            || self.is_unwanted(server)
+            || self.retention.get().is_old(server.opened, ctx.now.get())
+            || self.share.taken() > self.max_size()
     }
 
     /// Adds a connection to the idle list, or closes it if the pool is paused.
@@ -337,6 +348,10 @@ impl Pool {
     /// Assigns connections to waiting clients. If `borrows` is true, asks other threads for their idle
     /// connections before opening new ones.
     pub(crate) fn serve(self: &Rc<Self>, borrows: bool) {
+        self.ticket.renew(|| self.assign_or_open(borrows));
+    }
+
+    fn assign_or_open(self: &Rc<Self>, borrows: bool) {
         let Some(ctx) = self.ctx.upgrade() else { return };
         loop {
             self.drop_abandoned();
@@ -396,10 +411,7 @@ impl Pool {
         };
         // If every server is in backoff, the queue is served again when a backoff ends.
         let Some((address, load)) = least else { return false };
-        if !self.fits_budget(ctx, &address) {
-            return false;
-        }
-        let Some(slot) = ctx.take_slot(self) else { return false };
+        let Some(slot) = self.take_permit(ctx, &address) else { return false };
         ctx.loads.record_choice(&load);
         self.open(ctx, &address, PoolSlot::of(self, &address, slot));
         true
@@ -468,8 +480,13 @@ impl Pool {
         self.serve_queue();
     }
 
-    /// Takes a slot for a dedicated connection, closing an idle connection if the pool is full.
-    pub(crate) fn take_slot(self: &Rc<Self>, address: &Rc<str>) -> Option<PoolSlot> {
+    /// Takes a slot for a replication connection, closing an idle connection if the pool is full. `client` is the
+    /// place and the arrival time of the client that waits for it.
+    pub(crate) fn take_slot(
+        self: &Rc<Self>,
+        address: &Rc<str>,
+        client: (&Ticket, Instant),
+    ) -> Option<PoolSlot> {
         let ctx = self.ctx.upgrade()?;
         if self.paused.get() {
             return None;
@@ -480,16 +497,15 @@ impl Pool {
                 let _ = ctx.existing_pool(&key).map(|pool| pool.close_oldest());
             });
         }
-        ctx.take_slot(self).map(|slot| PoolSlot::of(self, address, slot))
+        let mut permit = None;
+        client.0.renew(|| permit = self.take_permit_for(&ctx, scheduling::NO_SERVER, Some(client)));
+        permit.map(|permit| PoolSlot::of(self, address, permit))
     }
 
     /// Counts a connection to `address` that exists or is being opened.
     pub(crate) fn slot_taken(&self, address: &Rc<str>) {
         self.total.set(self.total.get() + 1);
         self.share.distribution.change(address, 1);
-        if let Some(ctx) = self.context() {
-            ctx.budget(address, |budget| budget.count(1));
-        }
     }
 
     /// Records that a connection was closed or moved to another thread.
@@ -497,8 +513,10 @@ impl Pool {
         self.total.set(self.total.get() - 1);
         self.share.distribution.change(address, -1);
         let Some(ctx) = self.ctx.upgrade() else { return };
-        ctx.budget(address, |budget| budget.count(-1));
         ctx.global.capacity_changed.notify_waiters();
+        if ctx.global.scheduler.is_contended() {
+            ctx.global.serve_all_queues_soon();
+        }
         ctx.serve_queues_soon();
         if let Some(thread) = self.share.next_elsewhere(ctx.index, || self.oldest(&ctx)) {
             let key = self.key.clone();

@@ -206,7 +206,7 @@ impl Reactor {
                         self.follow(&followed);
                     }
                 }
-                () = self.pooler.queues_changed.notified() => self.pooler.serve_queues(),
+                () = self.pooler.global.queues_changed[self.pooler.index].notified() => self.pooler.serve_queues(),
                 _ = pool_inbox.recv_many(&mut pool_jobs, JOBS_AT_ONCE) => {
                     pool_jobs.drain(..).for_each(|job| job(&self.pooler));
                 }

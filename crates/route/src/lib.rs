@@ -13,7 +13,7 @@
 //! | What follows a client between servers | [`prepared`] ([`StatementCache`]), [`settings`], [`read_after`] |
 //! | What a database's functions leave in a session | [`FunctionCache`] |
 //! | How a pool logs in, and which clients may use its connections | [`login`] |
-//! | How the pools share a server's connections | [`budget`] |
+//! | Which pool gets a connection | [`scheduler`] |
 //! | Building blocks | [`sql`] (statement classification), [`Pin`] (why a client keeps its server), [`SendPlan`] |
 //! | Cluster topology | [`routes`] (pushed by agents), [`merge`] (one view of them), [`lease`] (strict reads), [`cut_off`] |
 #![no_std]
@@ -21,7 +21,6 @@
 extern crate alloc;
 
 pub mod backend;
-pub mod budget;
 pub mod cut_off;
 mod expect;
 mod functions;
@@ -35,6 +34,7 @@ pub mod prepared;
 pub mod read_after;
 pub mod readable;
 pub mod routes;
+pub mod scheduler;
 pub mod session;
 pub mod settings;
 pub mod sql;

@@ -17,6 +17,7 @@
 //! it makes the next.
 
 mod aborted;
+mod boundaries;
 mod client;
 mod complete;
 mod durability;
@@ -59,7 +60,7 @@ use state::{
 
 pub use loss::{CommitOutcome, ConnectionLoss, LossAction};
 pub use message::{ClientStep, ReadProgress, ServerStep};
-pub use sequences::{FollowUp, SequenceUse};
+pub use sequences::{FollowUp, Interest, SequenceUse};
 pub use server::WHOLE_BYTES;
 pub use state::{BARRIER, RETRY_BYTES_MAX, XID_FUNCTION, is_spent};
 
@@ -133,6 +134,8 @@ pub struct Session {
     aborted: Option<AbortedTransaction>,
     pins: Pins,
     refuses_pins: bool,
+    /// Pipelined requests wait at each possible end of a transaction.
+    stops_at_boundaries: bool,
     /// Only one request is outstanding, and the client was not pinned to its server when it began.
     began_unpinned: bool,
     reset: ResetState,

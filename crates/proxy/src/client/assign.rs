@@ -14,6 +14,9 @@ use crate::server::ConnectError;
 impl Client {
     /// Handles the result of waiting for a server. Returns `true` if the wait has ended.
     pub(super) fn poll_assignment(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
+        if self.waiting.is_some() {
+            self.watch_for_departure(cx)?;
+        }
         let Some(result) = self.waiting.as_ref().and_then(|w| w.result.borrow_mut().take()) else {
             return Ok(false);
         };

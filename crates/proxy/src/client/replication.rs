@@ -29,6 +29,7 @@ use crate::net::origin::Origin;
 use crate::pool::backoff::PAUSE_MAX;
 use crate::pool::pooled::{PoolSlot, PooledServer};
 use crate::pool::server_info::ServerInfo;
+use crate::pool::shared_scheduler::Ticket;
 use crate::pool::{Pool, open};
 use crate::server::ConnectError;
 use crate::topology::routing::{RouteRequest, Routing};
@@ -86,16 +87,16 @@ async fn wait_for_slot(
     pool: &Rc<Pool>,
     address: &Rc<str>,
 ) -> Result<PoolSlot, LoginError> {
-    let limit = ctx.config.hold.timeout;
-    let end = tokio::time::Instant::now() + limit;
+    let since = tokio::time::Instant::now();
+    let end = since + ctx.config.hold.timeout;
+    let ticket = Ticket::new(&ctx.pooler.global.scheduler);
     loop {
         let changed = ctx.pooler.global.capacity_changed.notified();
-        if let Some(slot) = pool.take_slot(address) {
+        if let Some(slot) = pool.take_slot(address, (&ticket, since.into_std())) {
             return Ok(slot);
         }
         if timeout_at(end, changed).await.is_err() {
-            let words = format!("no server connection became available within {} s", limit.as_secs_f64());
-            return Err(LoginError::Rejected("57P03", words));
+            return Err(LoginError::Rejected("57P03", pool.timeout_message(&ctx.pooler, Some(&ticket))));
         }
     }
 }
@@ -113,9 +114,7 @@ async fn connect(
     let end = Instant::now() + ctx.config.hold.timeout;
     loop {
         let error = match next(ctx, pool) {
-            None => {
-                ConnectError::transient("57P03", ctx.pooler.wait_timeout_message(pool.route_request.get()))
-            }
+            None => ConnectError::transient("57P03", pool.timeout_message(&ctx.pooler, None)),
             // If the login fails, its slot in the connection pool is released.
             Some(address) => {
                 let slot = wait_for_slot(ctx, pool, &address).await?;

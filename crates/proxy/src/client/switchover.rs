@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use route::PoolingMode;
 use wire::back::Diagnostic;
 
 use super::{ADMIN_SHUTDOWN_MESSAGE, Client, SessionEnd};
@@ -23,7 +24,7 @@ const SHORT_PIN_AGE: Duration = Duration::from_secs(5);
 type MoveResult = (Box<PooledServer>, io::Result<()>);
 
 /// A session that is being moved to the new primary. The move owns the server connection, and the client's
-/// socket is not read meanwhile.
+/// requests wait meanwhile.
 pub(super) struct Moving {
     pub since: Instant,
     is_prepared: Rc<Cell<bool>>,
@@ -35,6 +36,21 @@ impl Client {
     /// short-lived session state, such as a recently acquired lock.
     pub(super) fn is_at_boundary(&self) -> bool {
         self.session.is_between() && !self.has_short_pin()
+    }
+
+    /// Whether something waits for the end of this client's transaction.
+    #[inline]
+    pub(super) fn needs_boundary(&self) -> bool {
+        let Some(server) = &self.server else { return false };
+        let pooler = &self.ctx.pooler;
+        if self.leaving
+            || self.pool.paused.get()
+            || pooler.routing.borrow().holds(self.pool.route_request.get())
+        {
+            return true;
+        }
+        let may_release = self.session.pins().is_empty() && self.session.mode() != PoolingMode::Session;
+        may_release && server.slot.pool.wants_back(pooler, server)
     }
 
     /// Whether the primary should wait for this client before it shuts down.

@@ -60,6 +60,12 @@ impl Client {
     /// is the task that cleans up.
     fn leave(&mut self, cx: &mut Context<'_>) -> Option<JoinHandle<()>> {
         self.pool.end_reservation(&self.session);
+        if let Some(waiter) = self.waiting.take() {
+            waiter.is_abandoned.set(true);
+            if let Some(Ok(server)) = waiter.result.take() {
+                server.slot.pool.clone().give_back_unused(server);
+            }
+        }
         let mut server = self.server.take().filter(|_| self.termination.is_none())?;
         let pool = server.slot.pool.clone();
         pool.replace_if_last(&self.ctx.pooler, &server);

@@ -14,6 +14,8 @@ use super::stream::Stream;
 
 /// The size of a reusable input buffer.
 pub const BUFFER_BYTES: usize = 32 << 10;
+/// The room that is added to the buffer of a waiting client for one read.
+const READ_AHEAD_BYTES: usize = 4 << 10;
 /// The maximum number of free buffers that each thread keeps.
 const SPARE_MAX: usize = 64;
 /// The maximum number of slices in one vectored write.
@@ -193,6 +195,20 @@ impl BufferedSocket {
         let polled = self.poll_fill(cx);
         // When the task's budget is exhausted, tokio returns Pending without registering the waker for I/O.
         *listens = polled.is_pending() && tokio::task::coop::has_budget_remaining();
+        polled
+    }
+
+    /// Like `poll_fill_registered`, but appends to input that must wait.
+    pub fn poll_read_ahead(&mut self, cx: &mut Context<'_>, listens: &mut bool) -> Poll<io::Result<usize>> {
+        if *listens && self.stream.is_quiet() {
+            return Poll::Pending;
+        }
+        *listens = false;
+        let ahead = self.input.filled().len() + READ_AHEAD_BYTES;
+        let whole = std::mem::replace(&mut self.whole, ahead);
+        let polled = self.poll_fill_registered(cx, listens);
+        self.whole = whole;
+        self.input.park();
         polled
     }
 

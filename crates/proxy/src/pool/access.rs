@@ -36,8 +36,6 @@ pub(crate) struct CatalogSnapshot {
     pub fingerprint: SessionFingerprint,
     /// The error with which the server would refuse a login.
     pub denial: Option<ConnectError>,
-    /// Whether connection usage has reached 80% of the server's, the role's or the database's limit.
-    pub nearly_full: bool,
 }
 
 /// Whether a client login must start a catalog check, and how long it waits for the result.
@@ -67,7 +65,6 @@ struct AccessState {
     /// change later than the primary.
     fingerprints: BTreeMap<String, SessionFingerprint>,
     denial: Option<ConnectError>,
-    nearly_full: bool,
     /// When the last check ended.
     checked: Option<Instant>,
     /// When the check in progress started.
@@ -138,7 +135,7 @@ impl AccessCache {
         if generation != self.generation() {
             return false;
         }
-        (state.denial, state.nearly_full) = (snapshot.denial, snapshot.nearly_full);
+        state.denial = snapshot.denial;
         let changed = state.fingerprints.get(address).is_some_and(|known| *known != snapshot.fingerprint);
         if changed {
             self.next_generation(&mut state);
@@ -162,11 +159,6 @@ impl AccessCache {
     /// The error for new clients, if they are to be refused.
     pub fn denial(&self) -> Option<ConnectError> {
         self.state.lock().denial.clone()
-    }
-
-    /// Whether the server was close to a connection limit at the last catalog check.
-    pub fn is_server_nearly_full(&self) -> bool {
-        self.state.lock().nearly_full
     }
 
     /// Sets the error for new clients until the catalogs are read again.

@@ -55,7 +55,7 @@ impl Pool {
         if !self.share.distribution.may_move(micros(ctx.global.started.elapsed())) {
             return;
         }
-        let slot = if self.may_open(ctx) { ctx.take_slot(self) } else { None };
+        let slot = if self.may_open(ctx) { self.take_permit(ctx, &to) } else { None };
         if let Some(slot) = slot {
             self.open(ctx, &to, PoolSlot::of(self, &to, slot));
         }

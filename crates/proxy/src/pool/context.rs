@@ -4,9 +4,10 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Instant, SystemTime};
 
-use tokio::sync::Notify;
+use route::scheduler::{Limits, Scheduler};
 
 use super::global::GlobalPools;
 use super::load::ServerLoads;
@@ -50,8 +51,8 @@ pub struct PoolContext {
     server_id: Cell<u64>,
     /// Server logins in progress.
     logins: Cell<usize>,
-    /// Notified by `serve_queues_soon`.
-    pub queues_changed: Notify,
+    /// The pinned connections that this thread has reported to the scheduler.
+    pub(super) pinned: RefCell<Vec<Limits>>,
 }
 
 /// Counts a server login as in progress until dropped.
@@ -60,6 +61,7 @@ pub struct LoginPermit(Rc<PoolContext>);
 impl Drop for LoginPermit {
     fn drop(&mut self) {
         self.0.logins.set(self.0.logins.get() - 1);
+        self.0.global.logins.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -72,6 +74,9 @@ impl PoolContext {
         dialer: Dialer,
         on_login_failure: LoginFailureHook,
     ) -> Self {
+        if dialer.config.cluster.is_some() {
+            global.scheduler.change(Scheduler::share_servers);
+        }
         Self {
             index,
             threads,
@@ -87,7 +92,7 @@ impl PoolContext {
             servers: RefCell::default(),
             server_id: Cell::new(0),
             logins: Cell::new(0),
-            queues_changed: Notify::new(),
+            pinned: RefCell::default(),
         }
     }
 
@@ -112,6 +117,9 @@ impl PoolContext {
             }
             pool.reopen(self);
             pool.warm_up(self, &mut warm_counts);
+        }
+        if self.global.scheduler.is_contended() {
+            self.serve_queues_soon();
         }
         if tidy {
             self.leave_room();
@@ -229,18 +237,6 @@ impl PoolContext {
         self.global.outage.lock().at(&primary, Instant::now()).map(ToString::to_string)
     }
 
-    /// The error message for a client whose wait for a server has timed out.
-    #[must_use]
-    pub fn wait_timeout_message(&self, route_request: RouteRequest) -> String {
-        let routing = self.routing.borrow();
-        let seconds = self.config.hold.timeout.as_secs_f64();
-        if routing.candidates(route_request).is_empty() {
-            format!("no suitable server could be reached within {seconds} s")
-        } else {
-            format!("no server connection became available within {seconds} s")
-        }
-    }
-
     #[must_use]
     pub fn existing_pool(&self, key: &PoolKey) -> Option<Rc<Pool>> {
         self.pools.borrow().get(key).cloned()
@@ -264,6 +260,7 @@ impl PoolContext {
 
     /// Serves all queues. Pools may share a limit, so the pool with the oldest waiter goes first.
     pub fn serve_queues(&self) {
+        self.make_room();
         self.pools_by_wait().iter().for_each(Pool::serve_queue);
     }
 
@@ -277,7 +274,7 @@ impl PoolContext {
 
     /// Schedules `serve_queues` on the event loop, for callers that may hold a borrow.
     pub fn serve_queues_soon(&self) {
-        self.queues_changed.notify_one();
+        self.global.queues_changed[self.index].notify_one();
     }
 
     /// Whether this thread is below its share of the limit on concurrent server logins.
@@ -289,6 +286,7 @@ impl PoolContext {
     #[must_use]
     pub fn log_in(self: &Rc<Self>) -> LoginPermit {
         self.logins.set(self.logins.get() + 1);
+        self.global.logins.fetch_add(1, Ordering::Relaxed);
         LoginPermit(self.clone())
     }
 

@@ -3,23 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use os::sync::Mutex;
 use route::CatalogState;
-use route::budget::ServerBudget;
 use tokio::sync::Notify;
 
 use super::PoolKey;
 use super::failures::Failures;
 use super::gates::AdminState;
 use super::outage::Outage;
-use super::shared::{PoolPermit, SharedPool};
-use crate::base::stats::micros;
-
-/// When pools share a connection limit, one gives up a connection only if another pool's client has waited
-/// this much longer than its own clients. The margin exists because a new login costs several milliseconds.
-pub const YIELD_AFTER: Duration = Duration::from_millis(50);
+use super::shared::SharedPool;
+use super::shared_scheduler::SharedScheduler;
 
 /// By database, and by whether the catalog is read only on the primary.
 type FunctionCatalogs = BTreeMap<(String, bool), Arc<Mutex<CatalogState>>>;
@@ -33,8 +28,11 @@ pub struct GlobalPools {
     /// Failed connections to the primary.
     pub(crate) outage: Mutex<Outage>,
     pub(crate) failures: Mutex<Failures>,
-    /// By server address.
-    pub(super) budgets: Mutex<BTreeMap<String, ServerBudget>>,
+    pub(crate) scheduler: Arc<SharedScheduler>,
+    /// Server logins in progress.
+    pub(super) logins: AtomicUsize,
+    /// One for each thread.
+    pub queues_changed: Box<[Notify]>,
     pub(super) catalogs: Mutex<FunctionCatalogs>,
     pub admin: AdminState,
     /// Notified when a server connection closes, when a client disconnects, and on every tick.
@@ -43,42 +41,23 @@ pub struct GlobalPools {
     pub started: Instant,
 }
 
-/// A maximum number of connections (0 means no limit), and a predicate that selects the pools that share it.
-pub type ConnectionLimit<'a> = (usize, &'a dyn Fn(&PoolKey) -> bool);
-
-fn taken(shares: &BTreeMap<PoolKey, Arc<SharedPool>>, (_, ours): &ConnectionLimit<'_>) -> usize {
-    shares.iter().filter(|(key, _)| ours(key)).map(|(_, share)| share.taken()).sum()
-}
-
-/// Whether another pool under the same connection limit has a client that has waited over `YIELD_AFTER`
-/// longer than this pool's. `since` is when this pool's oldest wait began; if it is `None`, any waiting
-/// client counts.
-fn starves(
-    shares: &BTreeMap<PoolKey, Arc<SharedPool>>,
-    share: &Arc<SharedPool>,
-    (_, ours): &ConnectionLimit<'_>,
-    since: Option<u64>,
-) -> bool {
-    let others = shares.iter().filter(|(key, other)| ours(key) && !Arc::ptr_eq(other, share));
-    let longest = others.filter_map(|(_, other)| other.waits_since()).min();
-    let grace = micros(YIELD_AFTER);
-    longest.is_some_and(|longest| since.is_none_or(|since| longest.saturating_add(grace) < since))
-}
-
 impl GlobalPools {
     #[must_use]
     pub fn new(threads: usize) -> Arc<Self> {
+        let started = Instant::now();
         Arc::new(Self {
             threads,
             shares: Mutex::default(),
             held: AtomicUsize::new(0),
             outage: Mutex::default(),
             failures: Mutex::default(),
-            budgets: Mutex::default(),
+            scheduler: Arc::new(SharedScheduler::new(started)),
+            logins: AtomicUsize::new(0),
+            queues_changed: (0..threads).map(|_| Notify::new()).collect(),
             catalogs: Mutex::default(),
             admin: AdminState::default(),
             capacity_changed: Notify::new(),
-            started: Instant::now(),
+            started,
         })
     }
 
@@ -96,40 +75,9 @@ impl GlobalPools {
         self.shares.lock().iter().filter(|(key, _)| ours(key)).map(|(_, share)| what(share)).sum()
     }
 
-    /// The limits that have been reached.
-    pub fn full<'a>(&self, limits: &'a [ConnectionLimit<'a>]) -> Vec<&'a ConnectionLimit<'a>> {
-        let shares = self.shares.lock();
-        limits.iter().filter(|limit| is_full(limit.0, taken(&shares, limit))).collect()
-    }
-
-    /// Takes a connection slot. `slots` is the pool's own limit, and `since` is when its oldest client began
-    /// to wait. Fails if any limit is reached, or if a shared limit's last slot must go to another pool whose
-    /// client has waited longer.
-    pub fn take_within(
-        &self,
-        share: &Arc<SharedPool>,
-        slots: usize,
-        limits: &[ConnectionLimit<'_>],
-        since: Option<u64>,
-    ) -> Option<PoolPermit> {
-        let shares = self.shares.lock();
-        let full = |limit: &ConnectionLimit<'_>| is_full(limit.0, taken(&shares, limit));
-        let last = |limit: &ConnectionLimit<'_>| is_full(limit.0, taken(&shares, limit) + 1);
-        let yields = |limit: &ConnectionLimit<'_>| last(limit) && starves(&shares, share, limit, since);
-        if limits.iter().any(|limit| full(limit) || yields(limit)) { None } else { share.take(slots) }
-    }
-
-    /// Whether this pool must close a connection, because a shared limit is reached and another pool's client
-    /// has waited longer.
-    pub fn must_yield(
-        &self,
-        share: &Arc<SharedPool>,
-        limits: &[ConnectionLimit<'_>],
-        since: Option<u64>,
-    ) -> bool {
-        let shares = self.shares.lock();
-        let reached = |limit: &&ConnectionLimit<'_>| is_full(limit.0, taken(&shares, limit));
-        limits.iter().filter(reached).any(|limit| starves(&shares, share, limit, since))
+    /// Schedules `PoolContext::serve_queues` on every thread.
+    pub fn serve_all_queues_soon(&self) {
+        self.queues_changed.iter().for_each(Notify::notify_one);
     }
 }
 

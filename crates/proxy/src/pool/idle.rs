@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Instant;
 
 use route::Session;
 
@@ -99,6 +100,11 @@ impl IdleServers {
     #[must_use]
     pub fn oldest_where(&self, fits: impl Fn(&PooledServer) -> bool) -> Option<Box<PooledServer>> {
         self.remove(|servers| servers.iter().position(|s| fits(s)))
+    }
+
+    /// When the least recently used connection was released.
+    pub fn oldest_use(&self) -> Option<Instant> {
+        self.servers.borrow().first().map(|server| server.used)
     }
 
     /// Whether there is a connection to `address`.

@@ -1,46 +1,56 @@
 //! Keeps an idle connection for the client that has just inserted on it, so that `lastval` and `currval` find the value.
 //!
-//! That costs capacity where nobody asks, so each such call pays for a number of reservations.
+//! That costs capacity where nobody asks, so it depends on the client's own history. A new client has none, and gets a
+//! few reservations if its pool is new or has had such a call.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
 use route::Session;
-use route::session::{FollowUp, SequenceUse};
+use route::session::{FollowUp, Interest, SequenceUse};
 
 use super::Pool;
 use super::context::PoolContext;
 use super::pooled::PooledServer;
 
-const CREDITS_PER_CALL: usize = 10;
-const CREDITS_MAX: usize = 100;
-
 impl Pool {
-    /// Releases the connection of a client that stays connected.
+    /// Releases the connection of a client that stays connected. `has_request` says that its next request has
+    /// arrived, so that a reservation would end at once unless it is needed.
     #[inline]
     pub fn give_back_after(
         self: &Rc<Self>,
         ctx: &PoolContext,
         mut server: Box<PooledServer>,
         sequences: SequenceUse,
+        has_request: bool,
     ) {
-        let credits = &self.share.reservation_credits;
         if sequences.has_read_earlier {
             self.share.reads_last_values.store(true, Ordering::Relaxed);
-            credits.fetch_add(CREDITS_PER_CALL, Ordering::Relaxed);
-            credits.fetch_min(CREDITS_MAX, Ordering::Relaxed);
             server.reserved_until = None;
         }
-        let pay =
-            || credits.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
         if sequences.has_inserted
             && let Some(period) = ctx.config.pool.last_insert
-            && pay()
+            && (has_request || self.claim_reservation(sequences.interest))
         {
             server.reserved_until = Some(ctx.now.get() + period);
         }
         server.reserved_until.take_if(|end| *end <= ctx.now.get());
         self.give_back(server);
+    }
+
+    fn claim_reservation(&self, interest: Interest) -> bool {
+        match interest {
+            Interest::Asks => true,
+            Interest::Absent => false,
+            Interest::Unknown(_) if self.share.reads_last_values.load(Ordering::Relaxed) => true,
+            Interest::Unknown(_) => {
+                let one_less = |left: usize| left.checked_sub(1);
+                self.share
+                    .trial_reservations
+                    .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less)
+                    .is_ok()
+            }
+        }
     }
 
     /// Takes the connection that is reserved for this client, ahead of the queue, unless `request` begins new work.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use route::scheduler::Usage;
 use route::settings::{NO_ROLE, parse_bool};
 
 use super::access::SessionFingerprint;
@@ -40,6 +41,9 @@ pub(super) struct LoginCatalogs {
     pub has_connect_privilege: bool,
     /// The highest usage of the server's, the role's and the database's connection limits.
     pub usage_percent: i64,
+    /// `None` without a `CONNECTION LIMIT`.
+    pub role_usage: Option<Usage>,
+    pub database_usage: Option<Usage>,
     pub has_login_trigger: bool,
     /// The time since this backend read the configuration files.
     pub since_reload: Duration,
@@ -65,6 +69,8 @@ impl LoginCatalogs {
             database_allows_connections: allows != "f",
             has_connect_privilege: may_connect != "f",
             usage_percent: usage_percent(usage),
+            role_usage: nth_usage(usage, 1),
+            database_usage: nth_usage(usage, 2),
             has_login_trigger: !triggers.is_empty(),
             since_reload: Duration::try_from_secs_f64(reload_s.parse().unwrap_or_default())
                 .unwrap_or_default(),
@@ -79,4 +85,9 @@ fn usage_percent(text: &str) -> i64 {
     let numbers: Vec<i32> = text.split(' ').flat_map(str::parse).collect();
     let limited = numbers.as_chunks().0.iter().filter(|[_, limit]| *limit >= 0);
     limited.map(|&[used, limit]| i64::from(used) * 100 / i64::from(limit.max(1))).max().unwrap_or(0)
+}
+
+fn nth_usage(text: &str, pair: usize) -> Option<Usage> {
+    let mut numbers = text.split(' ').skip(2 * pair);
+    Some(Usage { used: numbers.next()?.parse().ok()?, limit: numbers.next()?.parse().ok()? })
 }

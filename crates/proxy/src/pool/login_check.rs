@@ -10,14 +10,14 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use cluster::Time;
-use route::budget::ServerUsage;
+use route::scheduler::Scope;
 use tokio::time::{timeout, timeout_at};
 
 use super::access::CatalogSnapshot;
 use super::context::PoolContext;
 use super::login_catalogs::{CATALOGS, LoginCatalogs};
 use super::pooled::PooledServer;
-use super::{Pool, budget};
+use super::{Pool, server_usage};
 use crate::server::login::{LoginRequest, unreachable_at};
 use crate::server::{ConnectError, QueryError, role};
 
@@ -26,9 +26,6 @@ const QUERY_LIMIT: Duration = Duration::from_secs(5);
 
 /// How long a client waits for an existing connection while the server rejects the pool's password.
 const OLD_PASSWORD_WAIT_MS: u64 = 5_000;
-
-/// The connection usage from which a server counts as nearly full.
-const NEARLY_FULL_PERCENT: i64 = 80;
 
 /// The end of PostgreSQL's message for a role with NOLOGIN.
 const NO_LOGIN: &str = "is not permitted to log in";
@@ -102,14 +99,15 @@ impl Pool {
         let pool = self.clone();
         tokio::task::spawn_local(async move {
             let generation = server.slot.shared.as_ref().map_or(0, |slot| slot.generation);
-            let answer = pool.query_idle(&ctx, &mut server, CATALOGS).await;
+            let mut answer = pool.query_idle(&ctx, &mut server, &catalogs_and_usage()).await;
             let mut changed = false;
-            if let Ok(Some(rows)) = &answer {
+            if let Ok(Some(rows)) = &mut answer {
+                pool.take_usage(&ctx, &server.address, rows);
                 let catalogs = LoginCatalogs::read(rows);
                 if let Some(catalogs) = &catalogs {
                     pool.share.parameters.note_reload(catalogs.since_reload);
                 }
-                changed = pool.record(generation, &server.address, catalogs);
+                changed = pool.record(&ctx, generation, &server.address, catalogs);
             }
             if changed {
                 // Open a new connection, because new clients need fresh ParameterStatus values. Its login
@@ -128,7 +126,8 @@ impl Pool {
 
     /// Reads the catalogs on a new connection, whose login began at `begun` in the pool's `generation`.
     /// Call this right after the login: a server's first result is assumed to match the session's state, so a
-    /// catalog change between the login and this query goes unnoticed.
+    /// catalog change between the login and this query goes unnoticed. Returns whether the proxy has taken
+    /// connections that are left to others.
     ///
     /// # Errors
     /// The connection was lost, or the login cannot be confirmed to have reached the right role.
@@ -138,12 +137,12 @@ impl Pool {
         generation: u64,
         begun: Time,
         server: &mut PooledServer,
-    ) -> Result<Option<ServerUsage>, ConnectError> {
-        let text = format!("{CATALOGS}; {}", budget::USAGE);
+    ) -> Result<bool, ConnectError> {
+        let text = catalogs_and_usage();
         let answer = timeout(ctx.config.timeouts.server_connect, query(server, &text)).await;
         let rows = answer.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let mut rows = rows.map_err(|why| unreachable_at(&server.address, &why))?;
-        let usage = rows.as_mut().and_then(|rows| ctx.observe_usage(&server.address, &rows.pop()?.pop()??));
+        let is_over = rows.as_mut().is_some_and(|rows| self.take_usage(ctx, &server.address, rows));
         let catalogs = rows.as_deref().and_then(LoginCatalogs::read);
         let oid = catalogs.as_ref().map(|catalogs| catalogs.role_oid.clone());
         role::check(&login_request(ctx, self), server, begun, oid).await?;
@@ -156,9 +155,15 @@ impl Pool {
             server.usage_percent = catalogs.usage_percent;
         }
         if rows.is_some() {
-            self.record(generation, &server.address, catalogs);
+            self.record(ctx, generation, &server.address, catalogs);
         }
-        Ok(usage)
+        Ok(is_over)
+    }
+
+    /// Removes the last row of `catalogs_and_usage`, and passes it to `observe_server`.
+    fn take_usage(&self, ctx: &PoolContext, address: &str, rows: &mut Rows) -> bool {
+        let text = rows.pop().and_then(|mut row| row.pop()).flatten();
+        text.is_some_and(|text| self.observe_server(ctx, address, &text))
     }
 
     /// Handles a server login that failed with a permanent error.
@@ -205,7 +210,17 @@ impl Pool {
     }
 
     /// Records the result of a catalog check, and returns whether the pool's connections must be replaced.
-    fn record(&self, generation: u64, address: &str, catalogs: Option<LoginCatalogs>) -> bool {
+    fn record(
+        &self,
+        ctx: &PoolContext,
+        generation: u64,
+        address: &str,
+        catalogs: Option<LoginCatalogs>,
+    ) -> bool {
+        if let Some(catalogs) = &catalogs {
+            self.observe(ctx, address, Scope::User, catalogs.role_usage);
+            self.observe(ctx, address, Scope::Database, catalogs.database_usage);
+        }
         let snapshot = catalogs.map(|catalogs| self.snapshot(catalogs)).unwrap_or_default();
         let changed = self.share.access.record(generation, address, snapshot);
         if changed {
@@ -231,7 +246,6 @@ impl Pool {
         CatalogSnapshot {
             fingerprint: catalogs.fingerprint,
             denial: denial.map(|(code, message)| ConnectError::fatal(code, message)),
-            nearly_full: catalogs.usage_percent >= NEARLY_FULL_PERCENT,
         }
     }
 
@@ -246,6 +260,10 @@ impl Pool {
             }
         });
     }
+}
+
+fn catalogs_and_usage() -> String {
+    format!("{CATALOGS}; {}", server_usage::USAGE)
 }
 
 /// Whether the server refused a login for a reason that the catalog query also detects. NOLOGIN is matched by

@@ -30,8 +30,8 @@ pub async fn open(
     let generation = slot.shared.as_ref().map_or(0, |slot| slot.generation);
     let begun = credential::now();
     let mut server = open_with(ctx, &login_request(ctx, pool), address.clone(), slot, &[]).await?;
-    let usage = pool.read_catalogs(ctx, generation, begun, &mut server).await?;
-    if usage.is_some_and(|usage| usage.is_in_reserve()) && !pool.may_use_reserve(ctx, &address) {
+    let is_over = pool.read_catalogs(ctx, generation, begun, &mut server).await?;
+    if is_over && !ctx.close_one_idle(&address, |other| other.key != pool.key) {
         return Err(ConnectError::transient(
             relayed::RETRY_IN_POOL,
             "the remaining connections are left to other clients",

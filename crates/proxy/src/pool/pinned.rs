@@ -2,16 +2,15 @@
 //! lock.
 //!
 //! They do not count toward the pool's size, because a few idle listeners would then block all other clients.
-//! Instead, new pins are refused when the server has few connections left.
+//! Instead, the scheduler refuses new pins when they have taken most of a limit.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use route::PoolingMode;
 
+use super::Pool;
 use super::context::PoolContext;
-use super::shared::SharedPool;
-use super::{Pool, PoolKey};
 
 /// A connection pinned for this long stops counting toward the pool's size. The delay keeps brief locks from
 /// making the pool open and close connections.
@@ -24,38 +23,44 @@ impl PoolContext {
         servers.retain(|server| {
             server.pinned_since.get().is_some_and(|since| self.now.get() >= since + COUNTS_AFTER)
         });
+        servers.retain(|server| {
+            let mode = self.config.mode(&server.pool.key.database, &server.pool.key.user);
+            PoolingMode::from(mode) != PoolingMode::Session
+        });
+        self.global.scheduler.change(|scheduler| {
+            let mut pinned = Vec::new();
+            for server in &servers {
+                pinned.push(scheduler.limits(
+                    &server.pool.key.user,
+                    &server.pool.key.database,
+                    &server.address,
+                ));
+            }
+            scheduler.set_pinned(&self.pinned.borrow(), &pinned);
+            self.pinned.replace(pinned);
+        });
         for pool in self.pools() {
             let count = servers.iter().filter(|server| Rc::ptr_eq(&server.pool, &pool)).count();
-            let is_pooled = || {
-                PoolingMode::from(self.config.mode(&pool.key.database, &pool.key.user))
-                    != PoolingMode::Session
-            };
-            pool.share.set_pinned(self.index, if count > 0 && is_pooled() { count } else { 0 });
+            pool.share.set_pinned(self.index, count);
             pool.refuses_pins.set(pool.lacks_room_for_pins(self));
+            if pool.refuses_pins.get() && pool.share.pinned() > 0 {
+                // Only the catalog query of a login check detects that other clients have left the server.
+                tokio::task::spawn_local(async move { pool.check_login().await });
+            }
         }
     }
 }
 
 impl Pool {
-    fn lacks_room_for_pins(self: &Rc<Self>, ctx: &PoolContext) -> bool {
-        // Pinning up to half of the pool's connections is always allowed, because it requires no extra
-        // connection.
-        let size = self.share.size();
-        if self.share.pinned() < size.div_ceil(2) {
-            return false;
-        }
-        if self.share.access.is_server_nearly_full() {
-            // Repeat the login check, because only its catalog query detects that the server has free
-            // connections again.
-            let pool = self.clone();
-            tokio::task::spawn_local(async move { pool.check_login().await });
-            return true;
-        }
-        let PoolKey { database, user, .. } = &self.key;
-        let fills = |limit: usize, ours: &dyn Fn(&PoolKey) -> bool| {
-            limit > size && ctx.global.sum(ours, SharedPool::pinned) + size.div_ceil(2) >= limit
-        };
-        fills(ctx.config.connections_of_database(database), &|key| key.database == *database)
-            || fills(ctx.config.connections_of_user(user), &|key| key.user == *user)
+    fn lacks_room_for_pins(&self, ctx: &PoolContext) -> bool {
+        let routing = ctx.routing.borrow();
+        let servers = routing.candidates(self.route_request.get());
+        ctx.global.scheduler.change(|scheduler| {
+            let refuses = |server: &Rc<str>| {
+                let limits = scheduler.limits(&self.key.user, &self.key.database, server);
+                scheduler.refuses_pins(limits, self.share.size())
+            };
+            !servers.is_empty() && servers.iter().all(refuses)
+        })
     }
 }

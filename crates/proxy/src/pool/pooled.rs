@@ -4,6 +4,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Instant;
 
+use route::scheduler::Limits;
+
 use super::Pool;
 use super::context::PoolContext;
 use super::load::{LoadGuard, ServerLoad};
@@ -90,6 +92,10 @@ impl PoolSlot {
     #[must_use]
     pub fn uncounted(pool: &Rc<Pool>, address: &Rc<str>) -> Self {
         Self { pool: pool.clone(), address: address.clone(), shared: None, counts: false }
+    }
+
+    pub(super) fn limits(&self) -> Option<Limits> {
+        Some(self.shared.as_ref()?.grant.as_ref()?.limits)
     }
 
     /// Makes the slot count toward the pool's size.

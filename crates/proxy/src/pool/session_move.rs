@@ -195,7 +195,10 @@ impl SessionMove {
 
     /// Transfers the old connection's pool slot, notifications and pin time to the new one.
     fn adopt(mut self, mut new: Box<PooledServer>) -> Box<PooledServer> {
-        if let Some(permit) = self.old.slot.shared.take() {
+        if let Some(mut permit) = self.old.slot.shared.take() {
+            if let Some(grant) = &mut permit.grant {
+                grant.move_to(&new.slot.pool.key.user, &new.slot.pool.key.database, &new.address);
+            }
             new.slot.count(permit);
         }
         new.notifications =

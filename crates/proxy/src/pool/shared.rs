@@ -14,6 +14,7 @@ use route::login::LostConnections;
 use super::access::AccessCache;
 use super::load::ConnectionDistribution;
 use super::parameter_cache::ParameterCache;
+use super::shared_scheduler::Grant;
 use crate::base::stats::micros;
 use crate::server::credential::{PoolCredential, now};
 
@@ -31,9 +32,8 @@ pub struct SharedPool {
     pub(crate) credential: Mutex<PoolCredential>,
     pub(crate) terminations: Terminations,
     pub distribution: ConnectionDistribution,
-    /// How many more inserts may reserve their connection. A new pool has two credits for each of up to 50
-    /// connections.
-    pub(super) reservation_credits: AtomicUsize,
+    /// How many more inserts may reserve their connection before any client has asked for a value.
+    pub(super) trial_reservations: AtomicUsize,
     /// A client has called `lastval` or `currval` after its transaction.
     pub(super) reads_last_values: AtomicBool,
     size: AtomicUsize,
@@ -87,6 +87,8 @@ pub struct PoolPermit {
     /// The pool's generation when the connection's login began. The connection is not reused once the
     /// generation has advanced.
     pub generation: u64,
+    /// The connection's part in the limits that pools share.
+    pub(super) grant: Option<Grant>,
 }
 
 impl Drop for PoolPermit {
@@ -104,7 +106,7 @@ impl SharedPool {
             credential: Mutex::default(),
             terminations: Terminations::default(),
             distribution: ConnectionDistribution::default(),
-            reservation_credits: AtomicUsize::new(size.min(50) * 2),
+            trial_reservations: AtomicUsize::new(size.min(50) * 2),
             reads_last_values: AtomicBool::new(false),
             size: AtomicUsize::new(size.max(1)),
             taken: AtomicUsize::new(0),
@@ -167,7 +169,7 @@ impl SharedPool {
     pub fn take(self: &Arc<Self>, slots: usize) -> Option<PoolPermit> {
         let more = |taken| (taken < slots).then_some(taken + 1);
         self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
-        Some(PoolPermit { share: self.clone(), generation: self.access.generation() })
+        Some(PoolPermit { share: self.clone(), generation: self.access.generation(), grant: None })
     }
 
     /// Publishes when the oldest waiter of `thread` arrived.
@@ -199,6 +201,12 @@ impl SharedPool {
         others.into_iter().any(|(_, state)| state.idle.load(Ordering::Relaxed) > 0)
     }
 
+    /// Whether a client waits on any thread.
+    #[inline]
+    pub fn is_asked(&self) -> bool {
+        self.asking.load(Ordering::Relaxed) > 0
+    }
+
     /// When the oldest waiter on any thread arrived.
     #[must_use]
     pub fn waits_since(&self) -> Option<u64> {
@@ -210,7 +218,7 @@ impl SharedPool {
     /// client is served only once. `own` gives the arrival time of this thread's oldest waiting client.
     #[must_use]
     pub fn next_elsewhere(&self, here: usize, own: impl FnOnce() -> Option<u64>) -> Option<usize> {
-        if self.asking.load(Ordering::Relaxed) == 0 {
+        if !self.is_asked() {
             return None;
         }
         let fair = u64::try_from(FAIR_WITHIN.as_micros()).unwrap_or(u64::MAX);

@@ -5,10 +5,12 @@
 
 use std::time::Duration;
 
+use route::scheduler::Scope;
 use wire::back::Diagnostic;
 
-use super::Pool;
 use super::context::PoolContext;
+use super::shared_scheduler::Ticket;
+use super::{Pool, PoolKey};
 use crate::base::control::ClientSignal;
 use crate::server::ConnectError;
 
@@ -25,12 +27,36 @@ impl Pool {
         if let Some(query) = self.timeouts.get().query.filter(|query| *query < limit) {
             self.refuse_late(query, &ConnectError::fatal("57014", QUERY_TIMEOUT));
         }
-        let why = if self.paused.get() {
-            format!("database \"{}\" was paused by an administrator", self.key.database)
-        } else {
-            ctx.wait_timeout_message(self.route_request.get())
+        if self.waiters.borrow().front().is_some_and(|first| first.since.elapsed() > limit) {
+            self.refuse_late(limit, &ConnectError::transient("57P03", self.timeout_message(ctx, None)));
+        }
+    }
+
+    /// The error for a client that has waited for `hold.timeout_s`, with the setting that was in its way. A client
+    /// outside the queue has its own `ticket`.
+    pub(crate) fn timeout_message(&self, ctx: &PoolContext, ticket: Option<&Ticket>) -> String {
+        let PoolKey { database, user, .. } = &self.key;
+        if self.paused.get() {
+            return format!("database \"{database}\" was paused by an administrator");
+        }
+        let seconds = ctx.config.hold.timeout.as_secs_f64();
+        let pool = format!("the pool of database \"{database}\" and user \"{user}\"");
+        if ctx.routing.borrow().candidates(self.route_request.get()).is_empty() {
+            return format!(
+                "no suitable server could be reached within {seconds} s (hold.timeout_s) for {pool}"
+            );
+        }
+        let cause = match ticket.unwrap_or(&self.ticket).waits_at.get() {
+            _ if ctx.routing.borrow().holds(self.route_request.get()) => "waits for a switchover".to_string(),
+            Some(Scope::User) => "has reached the proxy's max_connections for this user".to_string(),
+            Some(Scope::Database) => "has reached the proxy's max_connections for this database".to_string(),
+            Some(Scope::Server) => "has reached the server's max_connections".to_string(),
+            None if self.share.taken() >= self.share.capacity() && self.opening.get() == 0 => {
+                format!("has reached its size of {} (pool.size)", self.share.size())
+            }
+            None => "could not log in to the server; see the proxy's log".to_string(),
         };
-        self.refuse_late(limit, &ConnectError::transient("57P03", why));
+        format!("no server connection became available within {seconds} s (hold.timeout_s): {pool} {cause}")
     }
 
     fn refuse_late(&self, limit: Duration, error: &ConnectError) {

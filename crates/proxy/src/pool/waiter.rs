@@ -43,6 +43,22 @@ impl HeldBytes {
         global.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
         Some(Self(global.clone(), bytes))
     }
+
+    #[must_use]
+    pub fn none(global: &Arc<GlobalPools>) -> Self {
+        Self(global.clone(), 0)
+    }
+
+    pub fn grow(&mut self, bytes: usize) {
+        self.0.held.fetch_add(bytes, Ordering::Relaxed);
+        self.1 += bytes;
+    }
+
+    /// The bytes of all clients.
+    #[must_use]
+    pub fn total(&self) -> usize {
+        self.0.held.load(Ordering::Relaxed)
+    }
 }
 
 impl Drop for HeldBytes {

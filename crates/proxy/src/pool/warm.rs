@@ -188,7 +188,7 @@ impl Pool {
                 pool.opening.set(pool.opening.get() - 1);
                 let current = generation == pool.share.access.generation();
                 let promoted = matches!(promoted, Ok(Ok(()))) && current && !pool.paused.get();
-                if let Some(slot) = if promoted { ctx.take_slot(&pool) } else { None } {
+                if let Some(slot) = if promoted { pool.adopt(&ctx, &server.address) } else { None } {
                     server.info.warm.set(false);
                     server.slot.count(slot);
                     pool.opened(server);

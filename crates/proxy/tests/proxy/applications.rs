@@ -111,9 +111,11 @@ fn writes_commit_after_their_client_has_left() {
             wire::front::query(&mut insert, b"INSERT INTO t DEFAULT VALUES");
             let mut socket = raw(cluster.write, "postgres", "postgres").await;
             socket.write_all(&[&insert.repeat(writes), goodbye].concat()).await.unwrap();
-            drop(socket);
+            // Without Terminate, a request that has not been started would be dropped.
+            let socket = goodbye.is_empty().then_some(socket);
             wait_until(&admin, "SELECT 1 FROM pg_locks WHERE NOT granted", |waits| !waits.rows.is_empty())
                 .await;
+            drop(socket);
             run(&admin, &["COMMIT"]).await;
             wait_until(&admin, "SELECT 1 FROM t", |found| found.rows.len() == writes).await;
         }

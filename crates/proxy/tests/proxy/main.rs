@@ -8,6 +8,7 @@ mod budget;
 mod cluster;
 mod connect_query;
 mod console;
+mod fairness;
 mod follow;
 mod forced;
 mod functions;

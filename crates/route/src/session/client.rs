@@ -168,7 +168,7 @@ impl Session {
 
     /// Whether the client's next message must wait for a reply from the server.
     fn must_wait(&mut self, tag: u8) -> bool {
-        let barred = self.pipeline.check_barrier(&self.pending_replies);
+        let barred = self.pipeline.check_barrier(&self.pending_replies) || self.awaits_boundary();
         // These messages continue a running COPY, so they must not wait for earlier replies.
         let continues_copy =
             matches!(tag, front::COPY_DATA | front::COPY_DONE | front::COPY_FAIL | front::SYNC);

@@ -41,14 +41,7 @@ impl Session {
         {
             return false;
         }
-        let last_end = self.pending_replies.iter().rev().find_map(|reply| match reply {
-            ExpectedReply::Query(Requester::Client(ends)) | ExpectedReply::Execute { ends, .. } => {
-                Some(*ends)
-            }
-            ExpectedReply::Query(Requester::Commit) => Some(TransactionEnd::Commit),
-            _ => None,
-        });
-        matches!(last_end, Some(TransactionEnd::Commit | TransactionEnd::Rollback))
+        matches!(self.last_end(), Some(TransactionEnd::Commit | TransactionEnd::Rollback))
             && !self.effects.has_unread()
             || self.transaction == TransactionStatus::Idle && !self.effects.may_stay_open()
     }

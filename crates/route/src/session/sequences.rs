@@ -6,13 +6,32 @@ use wire::front::{self, BindNames, Parse};
 use super::Session;
 use crate::sql::{self, StatementKind};
 
-/// What a client has done since it got its server connection.
+/// A new client may be one that asks, until it has inserted in this many transactions without asking.
+const TRIAL_INSERTS: u8 = 3;
+
+/// What a client has done since it got its server connection, and before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SequenceUse {
     /// It has inserted rows, and has not asked for a value since.
     pub has_inserted: bool,
     /// It has asked for the value of an earlier transaction.
     pub has_read_earlier: bool,
+    pub interest: Interest,
+}
+
+/// Whether a client asks for values after its transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Interest {
+    /// It has inserted this many times, and has not asked.
+    Unknown(u8),
+    Asks,
+    Absent,
+}
+
+impl Default for Interest {
+    fn default() -> Self {
+        Self::Unknown(0)
+    }
 }
 
 /// Whether a request after an insert asks for its value, or leads up to that.
@@ -35,7 +54,15 @@ impl Session {
     /// Call this when the server connection is released.
     #[inline]
     pub fn take_sequence_use(&mut self) -> SequenceUse {
-        core::mem::take(&mut self.sequences)
+        let SequenceUse { has_inserted, has_read_earlier, interest } = self.sequences;
+        let interest = match interest {
+            _ if has_read_earlier => Interest::Asks,
+            Interest::Unknown(TRIAL_INSERTS) if has_inserted => Interest::Absent,
+            Interest::Unknown(inserts) if has_inserted => Interest::Unknown(inserts + 1),
+            unchanged => unchanged,
+        };
+        self.sequences = SequenceUse { interest, ..SequenceUse::default() };
+        SequenceUse { has_inserted, has_read_earlier, interest }
     }
 
     /// Examines the request at the beginning of `buf`.

@@ -136,6 +136,7 @@ fn check(seed: u64, requests: usize, mode: PoolingMode) -> Result<(), TestCaseEr
     let servers = if mode == PoolingMode::Session || keeps { count } else { 1 + rng.below(3) };
     let mut pool = Pool::new(options, scripts.clone(), servers, &together);
     pool.is_lockstep = rng.one_in(2);
+    pool.clients[0].stops_at_boundaries = rng.one_in(2);
     let done = pool.run(rng);
     for (i, (client, direct)) in pool.clients.iter().zip(&direct).enumerate() {
         let (received, direct) = (comparable(&client.received), comparable(direct));

@@ -10,6 +10,7 @@ mod messages;
 mod pitfalls;
 mod pool;
 mod retry;
+mod scheduler;
 mod server;
 mod temporary;
 mod world;

@@ -42,6 +42,7 @@ pub struct Client {
     pub received: Vec<u8>,
     pub server: Option<usize>,
     wants: bool,
+    pub stops_at_boundaries: bool,
 }
 
 pub struct LinkedServer {
@@ -85,6 +86,7 @@ impl Pool {
             received: Vec::new(),
             server: None,
             wants: false,
+            stops_at_boundaries: false,
         };
         let linked = || LinkedServer {
             backend: new_backend(),
@@ -171,6 +173,7 @@ impl Pool {
         let input = c.waiting.clone();
         let asks = c.server.is_none() && c.session.asks_for_server(&input);
         let backend = c.server.map(|s| &mut self.servers[s].backend);
+        c.session.stop_at_boundaries(c.stops_at_boundaries);
         let taken = c.session.front(&mut self.statement_cache, backend, &input, &mut out);
         let links =
             taken == ReadProgress { bytes: 0, step: ClientStep::NeedsServer } && out.to_client.is_empty();

@@ -1,15 +1,15 @@
-//! Applies [`route::budget`]: observes the servers, and closes the idle connections that are in the way.
+//! Tells the scheduler how full the servers are, and frees unused connections for their other clients.
 
 use std::rc::Rc;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
-use route::budget::{POOL_FLOOR, ServerBudget, ServerUsage};
+use route::scheduler::{Scope, Usage};
 
 use super::Pool;
 use super::context::PoolContext;
 use super::pooled::PooledServer;
 use crate::base::stats::TICK;
-use crate::server::credential::now;
 
 /// Returns the number of sessions, `max_connections` and the reserved connections, in one column.
 pub(super) const USAGE: &str = "SELECT pg_catalog.concat_ws(' ', pg_catalog.count(usesysid), \
@@ -20,20 +20,6 @@ pub(super) const USAGE: &str = "SELECT pg_catalog.concat_ws(' ', pg_catalog.coun
 const UNUSED_AFTER: Duration = Duration::from_secs(1);
 
 impl PoolContext {
-    pub(super) fn budget<T>(&self, address: &str, action: impl FnOnce(&mut ServerBudget) -> T) -> T {
-        action(self.global.budgets.lock().entry(address.to_string()).or_default())
-    }
-
-    /// Records a result of `USAGE`. Outside a cluster, only the configured limits apply, as in PgBouncer.
-    pub(super) fn observe_usage(&self, address: &str, text: &str) -> Option<ServerUsage> {
-        self.config.cluster.as_ref()?;
-        let mut numbers = text.split(' ').flat_map(str::parse::<usize>);
-        let usage =
-            ServerUsage { used: numbers.next()?, limit: numbers.next()?.saturating_sub(numbers.sum()) };
-        self.budget(address, |budget| budget.observe(usage, now()));
-        Some(usage)
-    }
-
     /// Closes one idle connection of the pools that `counts` selects, and returns whether there was one.
     pub(super) fn close_one_idle(&self, address: &str, counts: impl Fn(&Pool) -> bool) -> bool {
         self.take_unused(address, TICK, counts).map(PooledServer::discard).is_some()
@@ -44,6 +30,7 @@ impl PoolContext {
         if self.routing.borrow().is_unknown {
             return;
         }
+        let shared = &self.global.scheduler;
         let mut addresses: Vec<Rc<str>> =
             self.servers().iter().map(|server| server.address.clone()).collect();
         addresses.sort_unstable();
@@ -51,17 +38,19 @@ impl PoolContext {
             let address = &connections[0];
             let is_surplus =
                 |pool: &Pool| pool.share.clients() == 0 || pool.share.taken() > pool.retention.get().min_size;
-            while self.budget(address, |budget| budget.is_tight()) {
-                let is_over = !self.budget(address, |budget| budget.has_room(0));
+            while shared.read(|scheduler| scheduler.is_nearly_full(address)) {
                 let is_last = |pool: &Pool| pool.share.clients() > 0 && pool.share.taken() == 1;
-                let may_close = |pool: &Pool| is_surplus(pool) && (is_over || !is_last(pool));
+                let may_close = |pool: &Pool| is_surplus(pool) && !is_last(pool);
                 let Some(server) = self.take_unused(address, UNUSED_AFTER, may_close) else { break };
                 server.discard();
             }
             if connections.len() > 1
+                && self.config.cluster.is_some()
                 && let Some(server) = self.take_unused(address, UNUSED_AFTER, is_surplus)
             {
-                if self.budget(address, |budget| budget.claim_observation(now())) {
+                if shared
+                    .change(|scheduler| scheduler.claim_observation(address, shared.time(Instant::now())))
+                {
                     tokio::task::spawn_local(observe(self.clone(), server));
                 } else {
                     server.slot.pool.clone().idle.put_back(vec![server]);
@@ -87,31 +76,27 @@ impl PoolContext {
 }
 
 impl Pool {
-    /// Whether the server's budget allows another connection, if necessary in exchange for an idle one of another pool.
-    pub(super) fn fits_budget(&self, ctx: &PoolContext, address: &str) -> bool {
-        let has_room = ctx.budget(address, |budget| budget.has_room(1));
-        if !self.has_waiters() {
-            return has_room;
-        }
-        if !has_room && self.asked_for_room.get() != Some(ctx.now.get()) {
-            if ctx.close_one_idle(address, |other| other.key != self.key) {
-                return true;
-            }
-            self.asked_for_room.set(Some(ctx.now.get()));
-            self.make_room_at(ctx, address, "");
-        }
-        ctx.budget(address, |budget| budget.may_open(self.unpinned(), now()))
+    /// Records a result of `USAGE`, and returns whether the proxy has taken connections that are left to others.
+    pub(super) fn observe_server(&self, ctx: &PoolContext, address: &str, text: &str) -> bool {
+        let mut numbers = text.split(' ').flat_map(str::parse::<usize>);
+        let (Some(used), Some(max)) = (numbers.next(), numbers.next()) else { return false };
+        let usage = Usage { used, limit: max.saturating_sub(numbers.sum()) };
+        self.observe(ctx, address, Scope::Server, Some(usage));
+        let exceeds_share = ctx.global.scheduler.change(|scheduler| {
+            let limits = scheduler.limits(&self.key.user, &self.key.database, address);
+            scheduler.exceeds_share(limits)
+        });
+        exceeds_share && usage.is_in_headroom()
     }
 
-    /// Whether a new connection may stay although it has entered the server's reserve.
-    pub(super) fn may_use_reserve(&self, ctx: &PoolContext, address: &str) -> bool {
-        ctx.close_one_idle(address, |other| other.key != self.key)
-            || self.unpinned() < self.opening.get() + POOL_FLOOR
-    }
-
-    /// The connections that the pool's clients can share, on all threads.
-    pub(super) fn unpinned(&self) -> usize {
-        self.share.taken().saturating_sub(self.share.pinned())
+    pub(super) fn observe(&self, ctx: &PoolContext, address: &str, scope: Scope, usage: Option<Usage>) {
+        let shared = &ctx.global.scheduler;
+        // The observer itself is usually one of the logins, and is included.
+        let logins = ctx.global.logins.load(Ordering::Relaxed).saturating_sub(1);
+        shared.change(|scheduler| {
+            let limits = scheduler.limits(&self.key.user, &self.key.database, address);
+            scheduler.observe(limits, scope, usage, logins, shared.time(Instant::now()));
+        });
     }
 }
 
@@ -119,7 +104,7 @@ async fn observe(ctx: Rc<PoolContext>, mut server: Box<PooledServer>) {
     let pool = server.slot.pool.clone();
     let Ok(rows) = pool.query_idle(&ctx, &mut server, USAGE).await else { return };
     if let Some(text) = rows.into_iter().flatten().flatten().flatten().next() {
-        ctx.observe_usage(&server.address, &text);
+        pool.observe_server(&ctx, &server.address, &text);
     }
     pool.return_after_poll(server);
 }
