@@ -408,7 +408,7 @@ impl Client {
             return Ok(false);
         }
         self.release();
-        if self.leaving && self.stalled && self.session.is_between() {
+        if self.leaving && self.session.is_at_pipeline_boundary() {
             // A pipelining client always has another request.
             self.send_diagnostic(cx, &Diagnostic::fatal("57P01", ADMIN_SHUTDOWN_MESSAGE));
             return Err(SessionEnd);

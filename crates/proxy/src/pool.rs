@@ -489,6 +489,7 @@ impl Pool {
     ) -> Option<PoolSlot> {
         let ctx = self.ctx.upgrade()?;
         if self.paused.get() {
+            client.0.renew(|| {});
             return None;
         }
         if self.share.taken() >= self.share.capacity() && !self.close_oldest() {

@@ -64,6 +64,7 @@ pub enum Need {
 struct Limit {
     /// Includes logins in progress.
     connections: usize,
+    logins: usize,
     pinned: usize,
     /// From the proxy's configuration.
     configured: Option<usize>,
@@ -97,11 +98,10 @@ impl Scheduler {
         self.limits[limits.0[scope as usize]].configured = if max == 0 { None } else { Some(max) };
     }
 
-    /// Records what PostgreSQL has reported; `None` if it has no such limit. `logins` of this proxy's connections
-    /// may be too new to be included.
-    pub fn observe(&mut self, limits: Limits, scope: Scope, usage: Option<Usage>, logins: usize, now: Time) {
+    /// Records what PostgreSQL has reported; `None` if it has no such limit.
+    pub fn observe(&mut self, limits: Limits, scope: Scope, usage: Option<Usage>, now: Time) {
         let limit = &mut self.limits[limits.0[scope as usize]];
-        let own = limit.connections.saturating_sub(logins);
+        let own = limit.connections - limit.logins;
         limit.observed = usage.map(|usage| match scope {
             Scope::Server => Observation::of_server(usage, own, limit.observed, now),
             Scope::User | Scope::Database => Observation::of_connection_limit(usage, own, now),
@@ -116,6 +116,9 @@ impl Scheduler {
         }
         let Some(full) = SCOPES.into_iter().find(|scope| !self.admits(limits, *scope, waiter, now)) else {
             self.opened(limits);
+            for index in limits.0 {
+                self.limits[index].logins += 1;
+            }
             return Ok(());
         };
         if let Some(waiter) = waiter {
@@ -134,6 +137,13 @@ impl Scheduler {
         }
     }
 
+    /// Call this once after `open`, when the login has succeeded or failed. Until then the server may not count it.
+    pub fn end_login(&mut self, limits: Limits) {
+        for index in limits.0 {
+            self.limits[index].logins -= 1;
+        }
+    }
+
     /// Counts a connection without checking for room.
     pub fn opened(&mut self, limits: Limits) {
         for index in limits.0 {
@@ -147,7 +157,7 @@ impl Scheduler {
         }
     }
 
-    /// Call this before `open` for a connection that already exists, and that was observed as another client's.
+    /// Call this before `opened` for a connection that already exists, and that was observed as another client's.
     pub fn adopt(&mut self, limits: Limits) {
         if let Some(observed) = &mut self.limits[limits.0[Scope::Server as usize]].observed {
             observed.allowed += 1;
@@ -219,7 +229,7 @@ impl Scheduler {
     pub fn refuses_pins(&self, limits: Limits, size: usize) -> bool {
         limits.0.iter().any(|index| {
             let limit = &self.limits[*index];
-            let is_filled = |max: usize| limit.pinned + size.min(max / 5) >= max;
+            let is_filled = |max: usize| limit.pinned + size.min((max / 5).max(1)) >= max;
             let fills_configured = limit.configured.is_some_and(|max| max > size && is_filled(max));
             let fills_observed = limit.observed.is_some_and(|seen| is_filled(seen.allowed));
             limit.pinned >= size.div_ceil(2) && (fills_configured || fills_observed)

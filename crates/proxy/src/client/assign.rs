@@ -39,6 +39,7 @@ impl Client {
             self.send_diagnostic(cx, &Diagnostic::fatal(&error.code, &error.message));
             return Err(SessionEnd);
         }
+        self.lost = None;
         self.session.refuse(Diagnostic::error(&error.code, &error.message));
         Ok(())
     }

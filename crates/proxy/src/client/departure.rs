@@ -3,7 +3,10 @@
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use wire::frame::HEADER_BYTES;
+
 use super::{Client, SessionEnd};
+use crate::net::buffered::BUFFER_BYTES;
 use crate::pool::waiter::HeldBytes;
 
 /// A Terminate that follows a request within this time belongs to it: the client never meant to wait for the reply.
@@ -14,6 +17,7 @@ const READ_AHEAD_MAX: usize = 1 << 20;
 
 /// Input that could not be sent to a server at once.
 pub(super) struct DelayedInput {
+    /// When the last part of a request arrived.
     since: Instant,
     /// What was read during the wait.
     held: Option<HeldBytes>,
@@ -36,6 +40,10 @@ impl Client {
                 Poll::Ready(Ok(0) | Err(_)) => return Err(SessionEnd),
                 Poll::Ready(Ok(bytes)) => {
                     if let Some(delayed) = &mut self.delayed {
+                        // More than a Terminate message has arrived.
+                        if bytes > HEADER_BYTES {
+                            delayed.since = Instant::now();
+                        }
                         delayed
                             .held
                             .get_or_insert_with(|| HeldBytes::none(&self.ctx.pooler.global))
@@ -57,10 +65,10 @@ impl Client {
             }
             delayed.is_complete = true;
         }
+        // A pipeline that has yielded its server would refill the buffer in every turn.
+        let bytes_max = if self.stalled { BUFFER_BYTES } else { READ_AHEAD_MAX };
         // Half of the memory is left to requests that would otherwise be refused.
-        let has_room = |held: &HeldBytes| {
-            input.len() < READ_AHEAD_MAX && held.total() < self.ctx.config.hold.bytes_max / 2
-        };
-        Ok(!delayed.is_complete && delayed.held.as_ref().is_none_or(has_room))
+        let has_room = |held: &HeldBytes| held.total() < self.ctx.config.hold.bytes_max / 2;
+        Ok(!delayed.is_complete && input.len() < bytes_max && delayed.held.as_ref().is_none_or(has_room))
     }
 }

@@ -89,6 +89,7 @@ impl Client {
     fn cancel(&mut self, cx: &mut Context<'_>) {
         if let Some(waiter) = self.waiting.take() {
             waiter.is_abandoned.set(true);
+            self.lost = None;
             self.session.refuse(Diagnostic::error("57014", "canceling statement due to user request"));
             self.unread = true;
         } else if self.lease_wait_since.is_some() && !self.session.is_busy() {

@@ -4,7 +4,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Instant, SystemTime};
 
 use route::scheduler::{Limits, Scheduler};
@@ -61,7 +60,6 @@ pub struct LoginPermit(Rc<PoolContext>);
 impl Drop for LoginPermit {
     fn drop(&mut self) {
         self.0.logins.set(self.0.logins.get() - 1);
-        self.0.global.logins.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -286,7 +284,6 @@ impl PoolContext {
     #[must_use]
     pub fn log_in(self: &Rc<Self>) -> LoginPermit {
         self.logins.set(self.logins.get() + 1);
-        self.global.logins.fetch_add(1, Ordering::Relaxed);
         LoginPermit(self.clone())
     }
 

@@ -29,8 +29,6 @@ pub struct GlobalPools {
     pub(crate) outage: Mutex<Outage>,
     pub(crate) failures: Mutex<Failures>,
     pub(crate) scheduler: Arc<SharedScheduler>,
-    /// Server logins in progress.
-    pub(super) logins: AtomicUsize,
     /// One for each thread.
     pub queues_changed: Box<[Notify]>,
     pub(super) catalogs: Mutex<FunctionCatalogs>,
@@ -52,7 +50,6 @@ impl GlobalPools {
             outage: Mutex::default(),
             failures: Mutex::default(),
             scheduler: Arc::new(SharedScheduler::new(started)),
-            logins: AtomicUsize::new(0),
             queues_changed: (0..threads).map(|_| Notify::new()).collect(),
             catalogs: Mutex::default(),
             admin: AdminState::default(),

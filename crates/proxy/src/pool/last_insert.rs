@@ -13,6 +13,9 @@ use super::Pool;
 use super::context::PoolContext;
 use super::pooled::PooledServer;
 
+/// How often in a row a client may insert again ahead of the queue.
+const RENEWALS_MAX: u8 = 2;
+
 impl Pool {
     /// Releases the connection of a client that stays connected. `has_request` says that its next request has
     /// arrived, so that a reservation would end at once unless it is needed.
@@ -32,7 +35,10 @@ impl Pool {
             && let Some(period) = ctx.config.pool.last_insert
             && (has_request || self.claim_reservation(sequences.interest))
         {
-            server.reserved_until = Some(ctx.now.get() + period);
+            server.renewals =
+                if server.reserved_until.is_some() { server.renewals.saturating_add(1) } else { 0 };
+            let must_queue = server.renewals > RENEWALS_MAX && self.wants_back(ctx, &server);
+            server.reserved_until = if must_queue { None } else { Some(ctx.now.get() + period) };
         }
         server.reserved_until.take_if(|end| *end <= ctx.now.get());
         self.give_back(server);

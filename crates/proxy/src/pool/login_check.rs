@@ -89,7 +89,11 @@ impl Pool {
     fn open_for_check(self: &Rc<Self>, ctx: &Rc<PoolContext>) {
         if self.share.access.is_requested() && self.opening.get() == 0 && self.share.taken() < self.max_size()
         {
-            self.open_one(ctx);
+            let is_opening = self.open_one(ctx);
+            if !is_opening && self.share.taken() == 0 {
+                // No connection will be released. The server checks the client's first request.
+                self.share.access.finish(Instant::now());
+            }
         }
     }
 
@@ -217,7 +221,9 @@ impl Pool {
         address: &str,
         catalogs: Option<LoginCatalogs>,
     ) -> bool {
-        if let Some(catalogs) = &catalogs {
+        let is_routed =
+            ctx.routing.borrow().candidates(self.route_request.get()).iter().any(|one| **one == *address);
+        if is_routed && let Some(catalogs) = &catalogs {
             self.observe(ctx, address, Scope::User, catalogs.role_usage);
             self.observe(ctx, address, Scope::Database, catalogs.database_usage);
         }

@@ -23,6 +23,8 @@ pub struct PooledServer {
     pub used: Instant,
     /// Until then, only the last client may use the connection.
     pub reserved_until: Option<Instant>,
+    /// How often that client has inserted on its reserved connection.
+    pub renewals: u8,
     /// When the BEGIN that wraps a single write was sent, until the server answers.
     pub begin_sent: Option<Instant>,
     /// The number of cancel requests in flight. The connection is not reused until they complete.
@@ -44,13 +46,17 @@ pub struct PooledServer {
 impl PooledServer {
     /// Registers a connection on this thread. It is boxed, because it is moved twice in each transaction.
     #[must_use]
-    pub fn new(ctx: &PoolContext, conn: ServerConnection, slot: PoolSlot) -> Box<Self> {
+    pub fn new(ctx: &PoolContext, conn: ServerConnection, mut slot: PoolSlot) -> Box<Self> {
+        if let Some(grant) = slot.shared.as_mut().and_then(|permit| permit.grant.as_mut()) {
+            grant.end_login();
+        }
         let info = ctx.register(&slot.pool, conn.address.clone(), conn.socket.stream(), conn.key.0);
         Box::new(Self {
             load: ctx.loads.of(&conn.address),
             cancels: info.cancels.clone(),
             used: ctx.now.get(),
             reserved_until: None,
+            renewals: 0,
             begin_sent: None,
             in_use: None,
             was_primary: false,

@@ -13,8 +13,9 @@ use super::pooled::PooledServer;
 use super::shared::PoolPermit;
 use super::shared_scheduler::{Grant, Ticket};
 use crate::base::stats::TICK;
+use crate::config::target::Target;
 
-/// The server of a replication connection, which does not count toward `max_connections`.
+/// Stands for the server of a connection that needs no room there: it is for replication, or it exists already.
 pub(super) const NO_SERVER: &str = "";
 
 impl Pool {
@@ -27,11 +28,9 @@ impl Pool {
 
     /// Takes a slot for a warm connection.
     pub(super) fn adopt(&self, ctx: &PoolContext, server: &str) -> Option<PoolPermit> {
-        ctx.global.scheduler.change(|scheduler| {
-            let limits = scheduler.limits(&self.key.user, &self.key.database, server);
-            scheduler.adopt(limits);
-        });
-        self.take_permit(ctx, server)
+        let mut permit = self.take_permit(ctx, NO_SERVER)?;
+        permit.grant.as_mut()?.move_to(&self.key.user, &self.key.database, server);
+        Some(permit)
     }
 
     /// Takes a slot for the client that has waited since the given time, or keeps its place with the ticket.
@@ -66,6 +65,10 @@ impl Pool {
         }
         if client.is_some() && self.asked_for_room.replace(Some(ctx.now.get())) != Some(ctx.now.get()) {
             ctx.global.serve_all_queues_soon();
+            if opened == Err(Scope::Server) && self.key.target != Target::Primary {
+                // A standby's warm connections are not the scheduler's.
+                self.make_room_at(ctx, server, "");
+            }
         }
         None
     }

@@ -1,7 +1,6 @@
 //! Tells the scheduler how full the servers are, and frees unused connections for their other clients.
 
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use route::scheduler::{Scope, Usage};
@@ -91,11 +90,9 @@ impl Pool {
 
     pub(super) fn observe(&self, ctx: &PoolContext, address: &str, scope: Scope, usage: Option<Usage>) {
         let shared = &ctx.global.scheduler;
-        // The observer itself is usually one of the logins, and is included.
-        let logins = ctx.global.logins.load(Ordering::Relaxed).saturating_sub(1);
         shared.change(|scheduler| {
             let limits = scheduler.limits(&self.key.user, &self.key.database, address);
-            scheduler.observe(limits, scope, usage, logins, shared.time(Instant::now()));
+            scheduler.observe(limits, scope, usage, shared.time(Instant::now()));
         });
     }
 }

@@ -54,16 +54,24 @@ impl SharedScheduler {
 pub struct Grant {
     shared: Arc<SharedScheduler>,
     pub limits: Limits,
+    is_logging_in: bool,
 }
 
 impl Grant {
     /// Takes over a connection that the scheduler has just counted.
     pub fn new(shared: Arc<SharedScheduler>, limits: Limits) -> Self {
-        Self { shared, limits }
+        Self { shared, limits, is_logging_in: true }
+    }
+
+    pub fn end_login(&mut self) {
+        if std::mem::take(&mut self.is_logging_in) {
+            self.shared.change(|scheduler| scheduler.end_login(self.limits));
+        }
     }
 
     /// Counts the connection toward another server, to which it already exists.
     pub fn move_to(&mut self, user: &str, database: &str, server: &str) {
+        self.end_login();
         self.limits = self.shared.change(|scheduler| {
             let limits = scheduler.limits(user, database, server);
             scheduler.closed(self.limits);
@@ -76,6 +84,7 @@ impl Grant {
 
 impl Drop for Grant {
     fn drop(&mut self) {
+        self.end_login();
         self.shared.change(|scheduler| scheduler.closed(self.limits));
     }
 }

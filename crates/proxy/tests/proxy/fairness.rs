@@ -45,7 +45,9 @@ fn pipelining_clients_yield_and_are_paused_between_transactions() {
         let admin = harness.postgres.wait_until_client().await;
         let nap = "SELECT pg_sleep(0.005)";
         let mut pipelines = Vec::new();
-        for texts in [&[nap][..], &["BEGIN", nap, nap, "COMMIT"]] {
+        run(&admin, &["CREATE TABLE t ()"]).await;
+        let insert = "WITH nap AS (SELECT pg_sleep(0.005)) INSERT INTO t SELECT FROM nap";
+        for texts in [&[nap][..], &["BEGIN", nap, nap, "COMMIT"], &[insert]] {
             pipelines.push(pipeline(harness.raw("postgres", "postgres").await, texts));
             let is_asleep = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
             wait_until(&admin, is_asleep, |found| !found.rows.is_empty()).await;
@@ -55,6 +57,24 @@ fn pipelining_clients_yield_and_are_paused_between_transactions() {
         }
         timeout(WAIT_TIMEOUT, run(&console, &["PAUSE", "RESUME"])).await.unwrap();
         assert!(pipelines.iter().all(|pipeline| !pipeline.is_finished()));
+    });
+}
+
+#[test]
+fn a_flush_during_copy_passes_while_another_client_waits() {
+    run_test(async {
+        let harness = Harness::open(ONE_SERVER, |_| {}).await;
+        let (other, console) = (harness.client("postgres", "postgres").await, harness.console("boss").await);
+        run(&other, &["CREATE TABLE t (n int)"]).await;
+        let mut socket = harness.raw("postgres", "postgres").await;
+        socket.write_all(&queries(&["COPY t FROM STDIN"])).await.unwrap();
+        assert_eq!(socket.read_u8().await.unwrap(), b'G');
+        let finish = async {
+            wait_until_waiting(&console, 1).await;
+            socket.write_all(b"H\0\0\0\x04d\0\0\0\x067\nc\0\0\0\x04").await.unwrap();
+        };
+        let (copied, ()) = tokio::join!(timeout(WAIT_TIMEOUT, value(&other, "TABLE t")), finish);
+        assert_eq!(copied.unwrap(), "7");
     });
 }
 

@@ -18,6 +18,12 @@ impl Session {
         self.stops_at_boundaries = is_on;
     }
 
+    /// Whether the session is between two transactions of a pipeline.
+    #[must_use]
+    pub fn is_at_pipeline_boundary(&self) -> bool {
+        self.has_stopped_at_boundary && self.is_between()
+    }
+
     /// Whether the last of the messages in `buf`, which the session has not consumed, is Terminate.
     #[must_use]
     pub fn ends_with_terminate(&self, mut buf: &[u8]) -> bool {
@@ -35,7 +41,7 @@ impl Session {
     }
 
     pub(super) fn awaits_boundary(&self) -> bool {
-        if self.pending_replies.is_empty() || self.pipeline.is_open() {
+        if self.pending_replies.is_empty() || self.pipeline.is_open() || self.pipeline.is_copying() {
             return false;
         }
         let outstanding = self.pipeline.number().wrapping_sub(self.pipeline.completed());

@@ -168,11 +168,13 @@ impl Session {
 
     /// Whether the client's next message must wait for a reply from the server.
     fn must_wait(&mut self, tag: u8) -> bool {
-        let barred = self.pipeline.check_barrier(&self.pending_replies) || self.awaits_boundary();
+        let barred = self.pipeline.check_barrier(&self.pending_replies);
         // These messages continue a running COPY, so they must not wait for earlier replies.
         let continues_copy =
             matches!(tag, front::COPY_DATA | front::COPY_DONE | front::COPY_FAIL | front::SYNC);
-        let awaits = self.settings.is_applying()
+        self.has_stopped_at_boundary = !continues_copy && tag != front::FLUSH && self.awaits_boundary();
+        let awaits = self.has_stopped_at_boundary
+            || self.settings.is_applying()
             || !self.early_checks.is_empty()
             || self.commit.is_proving()
             || self.commit.is_deferred()

@@ -84,7 +84,7 @@ impl Proxy {
 
     fn observe(&mut self, others: usize, limit: usize, now: Time) -> Usage {
         let usage = Usage { used: others + self.connections(), limit };
-        self.scheduler.observe(self.pools[0].limits, Scope::Server, Some(usage), 0, now);
+        self.scheduler.observe(self.pools[0].limits, Scope::Server, Some(usage), now);
         usage
     }
 
@@ -158,6 +158,7 @@ impl Proxy {
         }
         pool.idle.push(now);
         let limits = pool.limits;
+        self.scheduler.end_login(limits);
         let usage = self.observe(others, limit, now);
         if usage.used > limit || usage.is_in_headroom() && self.scheduler.exceeds_share(limits) {
             self.pools[index].idle.pop();
@@ -172,6 +173,7 @@ impl Proxy {
         let pool = &mut self.pools[index];
         pool.waits_at = self.scheduler.open(pool.limits, Some(waiter), now).err();
         if pool.waits_at.is_none() {
+            self.scheduler.end_login(pool.limits);
             self.scheduler.closed(pool.limits);
         }
         false
@@ -211,7 +213,7 @@ impl Proxy {
 }
 
 fn later(now: Time, steps: usize) -> Time {
-    now + STEP * u32::try_from(steps).unwrap()
+    now + STEP * u32::try_from(steps).expect("few steps")
 }
 
 fn run(seed: u64) -> Result<bool, String> {
@@ -267,7 +269,7 @@ fn only_pins_count_against_further_pins() {
     let mut scheduler = Scheduler::default();
     let limits = scheduler.limits("worker", "shop", "server");
     (0..180).for_each(|_| scheduler.opened(limits));
-    scheduler.observe(limits, Scope::Server, Some(Usage { used: 183, limit: 197 }), 0, Time::default());
+    scheduler.observe(limits, Scope::Server, Some(Usage { used: 183, limit: 197 }), Time::default());
     scheduler.set_pinned(&[], &[limits; 150]);
     assert!(!scheduler.refuses_pins(limits, 20));
     scheduler.set_pinned(&[limits; 150], &[limits; 170]);
@@ -281,7 +283,7 @@ fn a_client_that_leaks_connections_leaves_the_proxy_some() {
     let limits = scheduler.limits("app", "shop", "server");
     (0..9).for_each(|_| scheduler.opened(limits));
     for used in [20, 200] {
-        scheduler.observe(limits, Scope::Server, Some(Usage { used, limit: 197 }), 0, Time::default());
+        scheduler.observe(limits, Scope::Server, Some(Usage { used, limit: 197 }), Time::default());
         assert!(!scheduler.must_close(limits, Need::Unused, Time::default()));
     }
 }
