@@ -23,12 +23,13 @@ from machine import bin_dir
 TRANSACTIONS = 1000
 
 
-def start_proxy(binary: str, home: Path, running: ExitStack) -> tuple[int, int]:
+def start_proxy(binary: str, home: Path, pool: list[str], running: ExitStack) -> tuple[int, int]:
     """Returns the process ID and the port."""
     write, read = processes.free_ports(2)
     text = (home / "playground/proxy.toml").read_text()
     for key, port in ("listen", write), ("listen_read", read):
         text = re.sub(rf"(?m)^{key} = \[.*", f'{key} = ["127.0.0.1:{port}"]', text)
+    text = "".join(f"pool.{setting}\n" for setting in pool) + text
     config = home / "playground/measured.toml"
     config.touch(0o600)
     config.write_text(re.sub(r'(?m)^listen = "127.0.0.1:\d+"', 'listen = "127.0.0.1:0"', text))
@@ -61,6 +62,7 @@ def main() -> None:
     parser.add_argument("binaries", nargs="+", type=os.path.abspath)
     parser.add_argument("--cluster", help="run the cluster with this binary instead")
     parser.add_argument("--profiles", type=Path, help="keep Callgrind's profiles in this directory")
+    parser.add_argument("--pool", action="append", default=[], help="a setting such as settle_commits=false")
     args = parser.parse_args()
     os.environ["PATH"] = os.pathsep.join([bin_dir(), os.environ["PATH"]])
     with tempfile.TemporaryDirectory(prefix="tanist-bench-") as directory, ExitStack() as running:
@@ -74,7 +76,7 @@ def main() -> None:
         print("| Binary | Work | Instructions | System calls |\n|---|---|--:|--:|")
         for binary in args.binaries:
             with ExitStack() as measured:
-                pid, port = start_proxy(binary, home, measured)
+                pid, port = start_proxy(binary, home, args.pool, measured)
                 for work, statements in WORKLOADS.items():
                     last = profile(pid, port, home, statements)
                     instructions, calls = counts(last)

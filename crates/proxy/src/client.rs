@@ -343,24 +343,22 @@ impl Client {
     }
 
     /// Returns the server connection to its pool if the session no longer needs it.
+    #[inline]
     fn release(&mut self) {
-        let idle = |s: &PooledServer| {
+        if self.server.is_some() && !self.fresh && self.session.is_free() && self.termination.is_none() {
+            self.give_back();
+        }
+    }
+
+    fn give_back(&mut self) {
+        let is_idle = |s: &mut Box<PooledServer>| {
             s.socket.is_drained() && s.socket.input.filled().is_empty() && s.cancels.get() == 0
         };
-        if !self.fresh
-            && self.termination.is_none()
-            && self.server.as_deref().is_some_and(idle)
-            && self.session.is_free()
-            && let Some(server) = self.server.take()
-        {
-            // The connection may belong to the read-write pool, if a read was redirected to the primary.
-            Rc::clone(&server.slot.pool).give_back_after(
-                &self.ctx.pooler,
-                server,
-                self.session.take_sequence_use(),
-                !self.socket.input.filled().is_empty(),
-            );
-        }
+        let Some(server) = self.server.take_if(is_idle) else { return };
+        let has_request = !self.socket.input.filled().is_empty();
+        // The connection may belong to the read-write pool, if a read was redirected to the primary.
+        let pool = server.slot.pool.clone();
+        pool.give_back_after(&self.ctx.pooler, server, self.session.take_sequence_use(), has_request);
     }
 
     /// Whether a client that has a server must wait before its next transaction, because of a change of
@@ -369,8 +367,9 @@ impl Client {
         let routing = self.ctx.pooler.routing.borrow();
         self.moving.is_some()
             || self.server.is_some()
+                && self.session.is_between()
                 && (routing.holds(self.pool.route_request.get()) || self.pool.paused.get())
-                && if routing.primary.is_some() { self.is_at_boundary() } else { self.session.is_between() }
+                && (routing.primary.is_none() || self.is_at_boundary())
     }
 
     fn poll_client(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {

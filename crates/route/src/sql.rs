@@ -115,13 +115,10 @@ const WORD_BYTES_MAX: usize = 32;
 /// Classifies a query text, which may be truncated.
 #[must_use]
 pub fn classify(text: &[u8]) -> StatementTraits {
-    if plain::is_plain_select(text) {
-        StatementTraits { verb: StatementKind::Select, ..StatementTraits::default() }
-    } else {
-        read(text)
-    }
+    plain::classify(text).unwrap_or_else(|| read(text))
 }
 
+#[inline(never)]
 fn read(text: &[u8]) -> StatementTraits {
     let mut traits = StatementTraits::default();
     let mut parser = StatementParser::default();

@@ -96,9 +96,9 @@ fn select_fast_path_is_not_taken_if_a_keyword_needs_the_full_classifier() {
     for word in SIGNIFICANT_WORDS.iter().map(|word| core::str::from_utf8(word).unwrap_or_default()) {
         for blank in [" ", ",", "\n", "."] {
             let text = alloc::format!("select x{blank}{word}{blank}y");
-            assert!(!plain::is_plain_select(text.as_bytes()), "{text}");
+            assert!(plain::classify(text.as_bytes()).is_none(), "{text}");
             let text = alloc::format!("select x_{word}{blank}y{word}");
-            assert!(plain::is_plain_select(text.as_bytes()), "{text}");
+            assert!(plain::classify(text.as_bytes()).is_some(), "{text}");
         }
     }
 }
@@ -161,4 +161,27 @@ fn statements_that_may_run_functions_or_triggers_are_detected() {
 fn deallocate_can_be_retried_and_a_function_with_a_schema_cannot() {
     assert!(only_reads(b"DEALLOCATE pdo_stmt_00000001") && !only_reads(b"DEALLOCATE a; CALL p()"));
     assert!(only_reads(b"SELECT md5('a')") && !only_reads(b"SELECT shop.md5('a')"));
+}
+
+#[test]
+fn the_fast_path_agrees_with_the_parser() {
+    let endings = [
+        "",
+        ";",
+        "s",
+        " work",
+        " t SET n = $1 * 2",
+        " and chain",
+        " prepared x",
+        " pg_settings SET a = b",
+        "; x",
+    ];
+    let mut fast = 0;
+    for keyword in ["SELECT", "update", "Delete", "BEGIN", "commit", "copy", "show"] {
+        for text in endings.map(|ending| alloc::format!("{keyword}{ending}")) {
+            assert_eq!(classify(text.as_bytes()), read(text.as_bytes()), "{text}");
+            fast += usize::from(plain::classify(text.as_bytes()).is_some());
+        }
+    }
+    assert_eq!(fast, 20);
 }
