@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_postgres::{Client, NoTls};
 
 use crate::harness::{TestCluster, end_without_client_errors, run_test, tanist, wait_until};
@@ -37,24 +37,26 @@ struct Load {
 impl Load {
     fn repeat<F: Future<Output = ()> + Send>(
         &mut self,
-        pause_ms: u64,
+        interval_ms: u64,
         mut request: impl FnMut() -> F + Send + 'static,
     ) {
         let completed = Arc::<AtomicUsize>::default();
         self.completed.push(completed.clone());
         let is_over = self.is_over.clone();
         self.tasks.spawn(async move {
+            let mut pace = interval(Duration::from_millis(interval_ms.max(1)));
+            pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
             while !is_over.load(Ordering::Relaxed) {
+                pace.tick().await;
                 request().await;
                 completed.fetch_add(1, Ordering::Relaxed);
-                sleep(Duration::from_millis(pause_ms)).await;
             }
         });
     }
 
-    fn repeat_query(&mut self, pause_ms: u64, client: &Arc<Client>, text: &'static str) {
+    fn repeat_query(&mut self, interval_ms: u64, client: &Arc<Client>, text: &'static str) {
         let client = client.clone();
-        self.repeat(pause_ms, move || {
+        self.repeat(interval_ms, move || {
             let client = client.clone();
             async move { client.batch_execute(text).await.unwrap_or_else(|error| panic!("{text}: {error:?}")) }
         });

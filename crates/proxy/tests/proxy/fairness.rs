@@ -1,12 +1,11 @@
 //! What one client gets does not depend on how the others use the pool.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_postgres::Client;
 
 use crate::cluster::TestCluster;
@@ -96,7 +95,11 @@ fn a_waiting_request_is_dropped_unless_its_client_never_meant_to_wait() {
                 socket.write_all(&queries(&[text])).await.unwrap();
                 wait_until_waiting(&console, 1).await;
                 // A Terminate within 250 ms would belong to the request.
-                sleep(Duration::from_millis(400)).await;
+                wait_until(&console, "SHOW CLIENTS", |clients| {
+                    clients.number("state", "waiting", "wait") > 0
+                        || clients.number("state", "waiting", "wait_us") > 400_000
+                })
+                .await;
                 socket.write_all(goodbye).await.unwrap();
                 drop(socket);
                 wait_until_waiting(&console, 0).await;
