@@ -29,7 +29,8 @@ def start_proxy(binary: str, home: Path, pool: list[str], running: ExitStack) ->
     text = (home / "playground/proxy.toml").read_text()
     for key, port in ("listen", write), ("listen_read", read):
         text = re.sub(rf"(?m)^{key} = \[.*", f'{key} = ["127.0.0.1:{port}"]', text)
-    text = "".join(f"pool.{setting}\n" for setting in pool) + text
+    for setting in pool:
+        text = re.sub(rf"(?m)^{setting.partition('=')[0]} =.*", "", text).replace("[pool]\n", f"[pool]\n{setting}\n")
     config = home / "playground/measured.toml"
     config.touch(0o600)
     config.write_text(re.sub(r'(?m)^listen = "127.0.0.1:\d+"', 'listen = "127.0.0.1:0"', text))

@@ -15,6 +15,7 @@ pub(crate) mod login;
 mod orders;
 pub(crate) mod peering;
 mod pending_logins;
+mod pipeline_window;
 mod read_after;
 mod recheck;
 pub(crate) mod replication;
@@ -44,6 +45,7 @@ use wire::frame::HEADER_BYTES;
 use self::admission::Admission;
 use self::context::ClientContext;
 use self::info::ClientInfo;
+use self::pipeline_window::PipelineWindow;
 use crate::base::control::{ClientControl, ClientSignal};
 use crate::base::stats::PoolStat;
 use crate::net::buffered::BufferedSocket;
@@ -65,6 +67,7 @@ pub struct Client {
     server: Option<Box<PooledServer>>,
     waiting: Option<Rc<Waiter>>,
     delayed: Option<Box<departure::DelayedInput>>,
+    window: PipelineWindow,
     commit_lookup: Option<Rc<RefCell<Option<CommitOutcome>>>>,
     control: Rc<ClientControl>,
     info: Rc<ClientInfo>,
@@ -124,6 +127,7 @@ impl Client {
         admission: Rc<Admission>,
     ) -> Self {
         Self {
+            window: PipelineWindow::new(ctx.pooler.now.get()),
             ctx,
             pool,
             socket,
@@ -522,7 +526,9 @@ impl Client {
         let mut out = ctx.out.borrow_mut();
         out.clear();
         let mut statement_cache = ctx.statement_cache.borrow_mut();
-        self.session.stop_at_boundaries(!self.fresh && self.needs_boundary());
+        let is_stalled = self.stalled && !self.fresh;
+        let window = self.window.update(ctx.pooler.now.get(), self.session.counts().answers, is_stalled);
+        self.session.limit_pipeline(if !self.fresh && self.needs_boundary() { 1 } else { window });
         let source = self.socket.input.filled();
         let backend = self.server.as_mut().map(|s| &mut s.backend);
         self.session.refuse_pins(self.pool.refuses_pins.get());

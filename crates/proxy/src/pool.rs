@@ -447,7 +447,7 @@ impl Pool {
                         open::record_failure(&ctx, &pool, &address, begun, &error);
                     }
                     if error.code == TOO_MANY_CONNECTIONS {
-                        pool.make_room_at(&ctx, &address, &error.message);
+                        pool.note_refusal(&ctx, &address, &error.message);
                     }
                     // The waiting clients may have been routed elsewhere meanwhile.
                     if error.is_fatal && ctx.routing.borrow().admits(pool.route_request.get(), &address) {

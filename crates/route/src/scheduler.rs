@@ -5,7 +5,7 @@
 //! 1. A pool may open a connection if each limit has room for it and for all clients that came earlier.
 //! 2. A connection that no client is using is closed if an earlier client of another pool lacks room.
 //! 3. A proxy leaves some of a server's connections to others; see `usage`.
-//! 4. Pinned connections never take all of a limit, because they are not released.
+//! 4. Pinned connections leave part of a limit to transactions, because they are not released.
 //!
 //! Within a pool, clients are served in order and without the scheduler.
 
@@ -70,6 +70,8 @@ struct Limit {
     configured: Option<usize>,
     /// From PostgreSQL's `max_connections` or `CONNECTION LIMIT`.
     observed: Option<Observation>,
+    /// The connections that the proxy had when PostgreSQL refused one more, and when to try again.
+    refused_at: Option<(usize, Time)>,
     waiters: BTreeSet<(Time, QueueId)>,
 }
 
@@ -106,6 +108,12 @@ impl Scheduler {
             Scope::Server => Observation::of_server(usage, own, limit.observed, now),
             Scope::User | Scope::Database => Observation::of_connection_limit(usage, own, now),
         });
+    }
+
+    /// Records that PostgreSQL has refused a login at this limit. For a moment, the pools share what they have.
+    pub fn refused(&mut self, limits: Limits, scope: Scope, now: Time) {
+        let limit = &mut self.limits[limits.0[scope as usize]];
+        limit.refused_at = Some(((limit.connections - limit.logins).max(1), now + OBSERVATION_INTERVAL));
     }
 
     /// Counts a new connection, or returns the limit that has no room for it. A waiter then keeps its place until
@@ -238,6 +246,7 @@ impl Scheduler {
 
     fn admits(&mut self, limits: Limits, scope: Scope, waiter: Option<Waiter>, now: Time) -> bool {
         let index = limits.0[scope as usize];
+        self.limits[index].refused_at.take_if(|(_, expires)| now >= *expires);
         let Some(room) = self.room(index, scope) else { return true };
         let is_earlier = |other: &&(Time, QueueId)| waiter.is_none_or(|own| **other < (own.since, own.queue));
         let earlier = self.limits[index].waiters.iter().take_while(is_earlier).take(room + 1).count();
@@ -249,9 +258,10 @@ impl Scheduler {
     fn room(&self, index: usize, scope: Scope) -> Option<usize> {
         let limit = &self.limits[index];
         let max = match scope {
-            Scope::Server => limit.observed.filter(|_| self.shares_servers)?.allowed,
-            Scope::User | Scope::Database => limit.configured?,
+            Scope::Server => limit.observed.filter(|_| self.shares_servers).map(|seen| seen.allowed),
+            Scope::User | Scope::Database => limit.configured,
         };
+        let max = max.into_iter().chain(limit.refused_at.map(|(count, _)| count)).min()?;
         Some(max.saturating_sub(limit.connections))
     }
 

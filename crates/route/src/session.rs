@@ -134,9 +134,7 @@ pub struct Session {
     aborted: Option<AbortedTransaction>,
     pins: Pins,
     refuses_pins: bool,
-    /// Pipelined requests wait at each possible end of a transaction.
-    stops_at_boundaries: bool,
-    has_stopped_at_boundary: bool,
+    boundaries: boundaries::Boundaries,
     /// Only one request is outstanding, and the client was not pinned to its server when it began.
     began_unpinned: bool,
     reset: ResetState,

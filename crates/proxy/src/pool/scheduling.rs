@@ -67,10 +67,27 @@ impl Pool {
             ctx.global.serve_all_queues_soon();
             if opened == Err(Scope::Server) && self.key.target != Target::Primary {
                 // A standby's warm connections are not the scheduler's.
-                self.make_room_at(ctx, server, "");
+                self.make_room_at(ctx, server, Scope::Server);
             }
         }
         None
+    }
+
+    /// Handles a login that the server refused with 53300. Only its `message` tells which limit was reached.
+    pub(super) fn note_refusal(&self, ctx: &PoolContext, server: &str, message: &str) {
+        let scope = if message.contains("for role \"") {
+            Scope::User
+        } else if message.contains("for database \"") {
+            Scope::Database
+        } else {
+            Scope::Server
+        };
+        let shared = &ctx.global.scheduler;
+        shared.change(|scheduler| {
+            let limits = scheduler.limits(&self.key.user, &self.key.database, server);
+            scheduler.refused(limits, scope, shared.time(Instant::now()));
+        });
+        self.make_room_at(ctx, server, scope);
     }
 
     /// Whether to close a connection that no client is using, to make room for another pool or program.

@@ -48,13 +48,17 @@ impl Pool {
         }
         let cause = match ticket.unwrap_or(&self.ticket).waits_at.get() {
             _ if ctx.routing.borrow().holds(self.route_request.get()) => "waits for a switchover".to_string(),
-            Some(Scope::User) => "has reached the proxy's max_connections for this user".to_string(),
-            Some(Scope::Database) => "has reached the proxy's max_connections for this database".to_string(),
+            Some(Scope::User) => limit_reached(ctx.config.connections_of_user(user), "user"),
+            Some(Scope::Database) => limit_reached(ctx.config.connections_of_database(database), "database"),
             Some(Scope::Server) => "has reached the server's max_connections".to_string(),
             None if self.share.taken() >= self.share.capacity() && self.opening.get() == 0 => {
-                format!("has reached its size of {} (pool.size)", self.share.size())
+                format!(
+                    "has reached its size of {} (pool.size, or pool_size of the database or user)",
+                    self.share.size()
+                )
             }
-            None => "could not log in to the server; see the proxy's log".to_string(),
+            None => "could not log in to the server, perhaps at a CONNECTION LIMIT; see the proxy's log"
+                .to_string(),
         };
         format!("no server connection became available within {seconds} s (hold.timeout_s): {pool} {cause}")
     }
@@ -76,10 +80,20 @@ impl Pool {
     }
 }
 
+fn limit_reached(configured: usize, owner: &str) -> String {
+    if configured == 0 {
+        return format!("has reached the {owner}'s CONNECTION LIMIT");
+    }
+    format!(
+        "has reached the limit of {configured} (max_connections for this {owner}, or limits.{owner}_connections)"
+    )
+}
+
 /// The notice that explains what a client is waiting for.
 #[must_use]
 pub fn wait_notice(ctx: &PoolContext, pool: &Pool) -> Diagnostic<'static> {
     let text = match ctx.routing.borrow().holds(pool.route_request.get()) {
+        _ if pool.paused.get() => "waiting for an administrator to resume this database",
         true => "waiting for a suitable server to become available",
         false => "waiting for a server connection: all are in use",
     };

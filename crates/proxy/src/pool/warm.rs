@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use route::PoolingMode;
+use route::scheduler::Scope;
 use tokio::time::{sleep, timeout};
 
 use super::context::{PoolContext, WarmCounts};
@@ -145,11 +146,10 @@ impl Pool {
     }
 
     /// Closes the warm connections, and an idle one on each thread, that count toward the limit at which this
-    /// pool's login was refused. Only the server's `message` tells whether that is the role's,
-    /// the database's or its own.
-    pub(super) fn make_room_at(&self, ctx: &PoolContext, address: &str, message: &str) {
-        let user = message.contains("for role \"").then(|| self.key.user.clone());
-        let dbname = message.contains("for database \"").then(|| self.dbname.borrow().clone());
+    /// pool's login was refused.
+    pub(super) fn make_room_at(&self, ctx: &PoolContext, address: &str, scope: Scope) {
+        let user = (scope == Scope::User).then(|| self.key.user.clone());
+        let dbname = (scope == Scope::Database).then(|| self.dbname.borrow().clone());
         let address = address.to_string();
         let key = self.key.clone();
         ctx.threads.post_all(move |ctx| {

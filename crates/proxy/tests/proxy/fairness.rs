@@ -39,15 +39,15 @@ async fn wait_until_waiting(console: &Client, count: usize) {
 #[test]
 fn pipelining_clients_yield_and_are_paused_between_transactions() {
     run_test(async {
-        let harness = Harness::open(ONE_SERVER, |_| {}).await;
-        let (other, console) = (harness.client("postgres", "postgres").await, harness.console("boss").await);
-        let admin = harness.postgres.wait_until_client().await;
+        let cluster = TestCluster::open("pool.size = 1\npool.resolve_autocommit = true", |_| {}).await;
+        let (other, console) = (cluster.client(cluster.write).await, cluster.console().await);
+        let admin = cluster.servers[0].wait_until_client().await;
         let nap = "SELECT pg_sleep(0.005)";
         let mut pipelines = Vec::new();
         run(&admin, &["CREATE TABLE t ()"]).await;
         let insert = "WITH nap AS (SELECT pg_sleep(0.005)) INSERT INTO t SELECT FROM nap";
-        for texts in [&[nap][..], &["BEGIN", nap, nap, "COMMIT"], &[insert]] {
-            pipelines.push(pipeline(harness.raw("postgres", "postgres").await, texts));
+        for texts in [&[insert][..], &[nap], &["BEGIN", nap, nap, "COMMIT"]] {
+            pipelines.push(pipeline(raw(cluster.write, "postgres", "postgres").await, texts));
             let is_asleep = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
             wait_until(&admin, is_asleep, |found| !found.rows.is_empty()).await;
             for _ in 0..3 {
@@ -165,6 +165,28 @@ fn last_values_survive_beside_writers_that_never_ask() {
                 assert_eq!(value(client, "SELECT lastval()").await, id);
             }
         }
+    });
+}
+
+#[test]
+fn busy_pools_take_turns_at_the_connection_limit_of_their_role() {
+    run_test(async {
+        let harness = Harness::open("", |_| {}).await;
+        let admin = harness.postgres.wait_until_client().await;
+        run(&admin, &["CREATE USER app CONNECTION LIMIT 2"]).await;
+        let other = harness.client("app", "template1").await;
+        let mut load = JoinSet::new();
+        for _ in 0..6 {
+            let client = harness.client("app", "postgres").await;
+            load.spawn(async move { while client.batch_execute("SELECT pg_sleep(0.02)").await.is_ok() {} });
+        }
+        let has_both =
+            "SELECT FROM pg_stat_activity WHERE usename = 'app' AND datname = 'postgres' HAVING count(*) = 2";
+        for _ in 0..3 {
+            wait_until(&admin, has_both, |found| !found.rows.is_empty()).await;
+            assert_eq!(timeout(WAIT_TIMEOUT, value(&other, "SELECT 1")).await.unwrap(), "1");
+        }
+        assert!(load.try_join_next().is_none());
     });
 }
 

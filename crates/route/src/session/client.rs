@@ -172,8 +172,7 @@ impl Session {
         // These messages continue a running COPY, so they must not wait for earlier replies.
         let continues_copy =
             matches!(tag, front::COPY_DATA | front::COPY_DONE | front::COPY_FAIL | front::SYNC);
-        self.has_stopped_at_boundary = !continues_copy && tag != front::FLUSH && self.awaits_boundary();
-        let awaits = self.has_stopped_at_boundary
+        let awaits = self.awaits_boundary(tag)
             || self.settings.is_applying()
             || !self.early_checks.is_empty()
             || self.commit.is_proving()

@@ -173,7 +173,7 @@ impl Pool {
         let input = c.waiting.clone();
         let asks = c.server.is_none() && c.session.asks_for_server(&input);
         let backend = c.server.map(|s| &mut self.servers[s].backend);
-        c.session.stop_at_boundaries(c.stops_at_boundaries);
+        c.session.limit_pipeline(u32::from(c.stops_at_boundaries));
         let taken = c.session.front(&mut self.statement_cache, backend, &input, &mut out);
         let links =
             taken == ReadProgress { bytes: 0, step: ClientStep::NeedsServer } && out.to_client.is_empty();
