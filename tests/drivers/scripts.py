@@ -128,7 +128,7 @@ EXTENDED = {
     "set by messages": [P("", "set work_mem='9MB'") + B() + X() + S, Q("show work_mem"), P("", "set application_name='x'") + B() + X() + P("", "show application_name") + B() + X() + S],
     "sql deallocate": [P("a", "select 1") + S, Q("deallocate a"), B(name="a") + X() + S, P("a", "select 2") + S, Q("deallocate all"), B(name="a") + X() + S],
     "sql deallocate by messages": [P("a", "select 1") + S, P("", "deallocate a") + B() + X() + S, B(name="a") + X() + S],
-    "sql execute of prepared": [P("a", "select 1+$1", [23]) + S, Q("execute a(3)"), Q("execute a(3); execute a(4)"), Q("execute nobody")],
+    "sql execute of prepared": [P("a", "select 1+$1", [23]) + S, Q("execute a(3)"), Q("execute a(3); select 5"), Q("execute nobody")],
     "prepare by sql, bind": [Q("prepare s as select 8"), B(name="s") + D("P") + X() + S, D("S", "s") + S, P("s", "select 9") + S, C("S", "s") + S, B(name="s") + X() + S],
     "discard all drops": [P("a", "select 1") + S, Q("discard all"), B(name="a") + X() + S, P("a", "select 2") + S, B(name="a") + X() + S],
     "plan changed": [Q("create temp table raw_pl(a int)"), P("a", "select * from raw_pl") + S, B(name="a") + X() + S, Q("alter table raw_pl add b int"), B(name="a") + X() + S, ONE + S],

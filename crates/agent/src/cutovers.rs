@@ -2,7 +2,7 @@
 //!
 //! An operation starts through `plan`. `jobs` runs the background work of `upgrade` and `restore`, and `calls`
 //! connects the members. `leftovers` and `lost_slots` report what an operation has left behind.
-//! All share a [`service::CutoverService`].
+//! All share a `CutoverService`.
 
 pub mod calls;
 pub(crate) mod jobs;

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use wire::back::{self, Diagnostic, TransactionStatus};
-use wire::frame::Header;
+use wire::frame::{HEADER_BYTES, Header};
 use wire::front::{self, Object};
 
 use super::message::{ClientDisposition, ClientStep, Context, Message, ReadProgress, dropped, passed};
@@ -22,6 +22,9 @@ const SET_CONFIG_FUNCTION: i32 = 2078;
 
 /// A message up to this size is buffered completely before a server is assigned.
 pub(super) const WHOLE_BYTES_MAX: u64 = 16 << 10;
+
+/// `PQ_SMALL_MESSAGE_LIMIT`, with the type byte.
+const SMALL_MESSAGE_BYTES_MAX: u64 = 10_001;
 
 /// The fatal error for a transaction block in statement pooling mode.
 #[cold]
@@ -70,6 +73,9 @@ impl Session {
             if !front::is_known(header.tag) {
                 let text = alloc::format!("invalid frontend message type {}", header.tag);
                 return self.protocol_error(at, &text, out);
+            }
+            if matches!(header.tag, front::SYNC | front::FLUSH) && header.bytes() > SMALL_MESSAGE_BYTES_MAX {
+                return self.protocol_error(at, "invalid message length", out);
             }
             let message = Message { header, bytes, at };
             match self.message(&message, cache, backend.as_deref_mut(), out) {
@@ -206,6 +212,15 @@ impl Session {
     /// Handles a message while no server is assigned, answering it locally if possible.
     fn handle_without_server(&mut self, message: &Message<'_>, out: &mut SendPlans) -> ClientDisposition {
         match message.header.tag {
+            front::SYNC | front::FLUSH if message.header.bytes() > HEADER_BYTES as u64 => {
+                out.to_client.make(|to| Diagnostic::error("08P01", "invalid message format").put(to));
+                if message.header.tag == front::SYNC {
+                    self.answer_ready(out);
+                } else {
+                    self.pipeline.begin_skipping();
+                }
+                dropped(message)
+            }
             // This Sync ends a failed batch, or is a liveness check.
             front::SYNC => {
                 self.answer_ready(out);
