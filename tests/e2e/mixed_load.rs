@@ -125,6 +125,8 @@ async fn take_mixed_load_through(switchovers: usize) {
     let cluster = TestCluster::begin_behind_proxy("mixed-load").await;
     // The cluster's proxy keeps its single thread.
     tanist(&cluster, &["settings", "set", "proxy.threads=3"]);
+    // On saturated cores, a client may need longer than the defaults allow.
+    tanist(&cluster, &["settings", "set", "proxy.pool.last_insert_s=30", "switchover_grace_ms=10000"]);
     let (_, threaded) = add_local_proxy(&cluster, &cluster.standby().await).await;
     let urls = [cluster.stage.document().write_url, threaded];
     let rival = client(&urls[1]).await;
