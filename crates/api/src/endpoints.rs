@@ -380,7 +380,7 @@ mod tests {
         assert_eq!(
             changes(Operator),
             "test_notification switchover cancel_switchover pause resume reload restart cancel_restart cancel_plan \
-             start_backup hold_backup start_restore_test maintenance search_clients disconnect_clients"
+             start_backup hold_backup start_restore_test maintenance search_clients disconnect_clients forget_routers"
         );
     }
 
