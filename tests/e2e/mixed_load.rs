@@ -94,7 +94,7 @@ async fn give_up(url: String) {
     }
 }
 
-async fn start_load(urls: &[String; 2], random: &mut Random) -> Load {
+async fn start_load(urls: &[String], random: &mut Random) -> Load {
     let mut load = Load::default();
     for url in urls {
         let (web, pipeliner) = (as_user(url, "web"), as_user(url, "pipeliner"));
@@ -123,12 +123,14 @@ async fn take_mixed_load_through(switchovers: usize) {
     let mut random = Random::new(1);
     println!("seed {}", random.seed);
     let cluster = TestCluster::begin_behind_proxy("mixed-load").await;
-    // The cluster's proxy keeps its single thread.
-    tanist(&cluster, &["settings", "set", "proxy.threads=3"]);
     // On saturated cores, a client may need longer than the defaults allow.
     tanist(&cluster, &["settings", "set", "proxy.pool.last_insert_s=30", "switchover_grace_ms=10000"]);
-    let (_, threaded) = add_local_proxy(&cluster, &cluster.standby().await).await;
-    let urls = [cluster.stage.document().write_url, threaded];
+    let primary = cluster.leader().await.name;
+    let mut urls = Vec::new();
+    for (node, threads) in cluster.stage.plan.nodes.iter().filter(|node| node.name != primary).zip([1, 3]) {
+        tanist(&cluster, &["settings", "set", &format!("proxy.threads={threads}")]);
+        urls.push(add_local_proxy(&cluster, node).await.1);
+    }
     let rival = client(&urls[1]).await;
     rival.batch_execute(SETUP).await.unwrap();
     let pinned = PinnedClients::connect(&urls[0]).await;
