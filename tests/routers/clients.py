@@ -51,7 +51,7 @@ class Clients:
         plain = "postgresql://shop@{}/postgres?connect_timeout=2".format
         self.routers = [
             Router("haproxy", plain(f"{lb}:5000"), plain(f"{lb}:5001")),
-            Router("haproxy-steered-jdbc", f"jdbc:postgresql://{lb}:5002/postgres?user=shop"),
+            Router("haproxy-steered-jdbc", f"jdbc:postgresql://{lb}:5002/postgres?user=shop&tcpKeepAlive=true"),
             Router("pgbouncer", plain(f"{lb}:7432")),
             Router("dns", export("primary.db.test:6432", "--proxy"), plain("replica.db.test"), resolver="steer"),
             Router("dns-cached-jdbc", export("primary.db.test:6432", "--proxy", driver="jdbc")),
@@ -59,6 +59,8 @@ class Clients:
             Router("virtual-ip", export(f"[{VIRTUAL_IPV6}]:6432", "--proxy")),
             Router("virtual-ip-jdbc", export(f"{site.virtual_ip}:6432", "--proxy", driver="jdbc")),
         ]
+        # A client that waits for a reply learns only from a keepalive that its router has given it up.
+        site.on("app", "sysctl", *(f"net.ipv4.tcp_keepalive_{key}" for key in ("time=10", "intvl=5", "probes=30")))
         run("javac", "-d", ".", HERE / "RouterClient.java")
         for router in self.routers:
             router.start(site)
