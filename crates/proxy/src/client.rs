@@ -88,8 +88,6 @@ pub struct Client {
     sent_fatal: bool,
     /// The buffered input waits for a reply from the server, so the client's socket is not read.
     stalled: bool,
-    /// The task's waker is registered for input from the client.
-    listening: bool,
     /// The thread's poll count when this client last read from its server. It shows whether other clients
     /// have run since.
     turn: u64,
@@ -147,7 +145,6 @@ impl Client {
             sent_terminate: false,
             sent_fatal: false,
             stalled: false,
-            listening: false,
             turn: 0,
             lost: None,
             termination: None,
@@ -423,7 +420,7 @@ impl Client {
             if (self.stalled || self.session.owes_commit()) && self.server.is_some() {
                 return Ok(false);
             }
-            match self.socket.poll_fill_registered(cx, &mut self.listening) {
+            match self.socket.poll_fill_registered(cx) {
                 Poll::Pending => return Ok(false),
                 Poll::Ready(Ok(0) | Err(_)) => return Err(SessionEnd),
                 Poll::Ready(Ok(_)) => progressed = true,

@@ -35,7 +35,7 @@ impl Client {
             if !self.may_read_ahead()? {
                 return Ok(());
             }
-            match self.socket.poll_read_ahead(cx, &mut self.listening) {
+            match self.socket.poll_read_ahead(cx) {
                 Poll::Pending => return Ok(()),
                 Poll::Ready(Ok(0) | Err(_)) => return Err(SessionEnd),
                 Poll::Ready(Ok(bytes)) => {

@@ -117,6 +117,8 @@ pub struct BufferedSocket {
     reply_bytes: usize,
     /// The last read emptied the kernel's buffer.
     has_caught_up: bool,
+    /// `poll_fill_registered` has registered its waker, and nothing was read since.
+    is_registered: bool,
 }
 
 impl BufferedSocket {
@@ -131,6 +133,7 @@ impl BufferedSocket {
             needs_flush: false,
             reply_bytes: 0,
             has_caught_up: false,
+            is_registered: false,
         }
     }
 
@@ -154,6 +157,7 @@ impl BufferedSocket {
     /// Reads once, and returns 0 at the end of the stream.
     #[inline]
     pub fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        self.is_registered = false;
         // Most polls find no data, so check readiness before borrowing a buffer.
         ready!(self.stream.poll_readable(cx))?;
         self.poll_read_input(cx)
@@ -181,32 +185,27 @@ impl BufferedSocket {
         self.reply_bytes >= LONG_BYTES && self.has_caught_up
     }
 
-    /// Like `poll_fill`, but avoids registering the same waker again. The `listens` flag tracks whether the
-    /// waker is registered.
+    /// Like `poll_fill`, but avoids registering the same waker again.
     #[inline]
-    pub fn poll_fill_registered(
-        &mut self,
-        cx: &mut Context<'_>,
-        listens: &mut bool,
-    ) -> Poll<io::Result<usize>> {
-        if *listens && self.is_quiet() {
+    pub fn poll_fill_registered(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if self.is_registered && self.is_quiet() {
             return Poll::Pending;
         }
         let polled = self.poll_fill(cx);
         // When the task's budget is exhausted, tokio returns Pending without registering the waker for I/O.
-        *listens = polled.is_pending() && tokio::task::coop::has_budget_remaining();
+        self.is_registered = polled.is_pending() && tokio::task::coop::has_budget_remaining();
         polled
     }
 
     /// Like `poll_fill_registered`, but appends to input that must wait.
-    pub fn poll_read_ahead(&mut self, cx: &mut Context<'_>, listens: &mut bool) -> Poll<io::Result<usize>> {
-        if *listens && self.stream.is_quiet() {
+    pub fn poll_read_ahead(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if self.is_registered && self.stream.is_quiet() {
             return Poll::Pending;
         }
-        *listens = false;
+        self.is_registered = false;
         let ahead = self.input.filled().len() + READ_AHEAD_BYTES;
         let whole = std::mem::replace(&mut self.whole, ahead);
-        let polled = self.poll_fill_registered(cx, listens);
+        let polled = self.poll_fill_registered(cx);
         self.whole = whole;
         self.input.park();
         polled
@@ -413,19 +412,41 @@ mod tests {
         assert!(!socket.is_long(), "a new request starts a new reply");
     }
 
+    #[tokio::test]
+    async fn task_is_still_woken_after_a_read_of_another_kind() {
+        let (ours, theirs) = UnixStream::pair().expect("a pair");
+        let mut socket = BufferedSocket::new(Stream::Unix(ours));
+        let mut reads = 0;
+        let task = tokio::spawn(poll_fn(move |cx| {
+            // A cancel request makes the client's task read like this.
+            if reads == 1 {
+                let n = ready!(socket.poll_fill(cx)).expect("a byte");
+                socket.input.consume(n);
+            }
+            let polled = socket.poll_fill_registered(cx);
+            if reads < 2 {
+                assert_eq!(theirs.try_write(b"x").expect("room"), 1);
+            }
+            reads += 1;
+            polled
+        }));
+        let heard = tokio::time::timeout(WAIT_LIMIT, task).await;
+        assert_eq!(heard.expect("the input must wake the task").expect("no panic").expect("a byte"), 1);
+    }
+
     #[test]
     fn task_with_an_exhausted_budget_is_still_woken() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let heard = LocalSet::new().block_on(&runtime, async {
             let (ours, theirs) = UnixStream::pair().expect("a pair");
             let mut socket = BufferedSocket::new(Stream::Unix(ours));
-            let (mut listens, mut polls) = (false, 0);
+            let mut polls = 0;
             let task = tokio::task::spawn_local(poll_fn(move |cx| {
                 polls += 1;
                 while polls == 1 && coop::has_budget_remaining() {
                     let _ = pin!(coop::consume_budget()).poll(cx);
                 }
-                let polled = socket.poll_fill_registered(cx, &mut listens);
+                let polled = socket.poll_fill_registered(cx);
                 if polls == 2 {
                     assert!(polled.is_pending());
                     assert_eq!(theirs.try_write(b"x").expect("room"), 1);
