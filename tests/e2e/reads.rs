@@ -56,7 +56,7 @@ async fn read_on(url: String, stop: watch::Receiver<bool>) -> Vec<ReadSample> {
     reads
 }
 
-async fn logins_at(cluster: &TestCluster, node: &PlannedNode, user: &str) -> i64 {
+fn logins_at(cluster: &TestCluster, node: &PlannedNode, user: &str) -> i64 {
     let text = format!("SELECT count(*) FROM pg_stat_activity WHERE usename = '{user}'");
     local_sql(cluster, node, &text).parse().unwrap()
 }
@@ -78,7 +78,9 @@ fn readers_avoid_the_primary_while_a_standby_is_available() {
         cluster.writes_flow().await;
         cluster.whole().await;
         let leader = cluster.leader().await;
-        assert_eq!(logins_at(&cluster, &leader, "reader").await, 0, "as the leader itself sees it");
+        // The proxy has asked the primary for its position, and closes that connection soon. A pooled one would stay.
+        wait_until(|| logins_at(&cluster, &leader, "reader") == 0, "no session of the reader on the primary")
+            .await;
         stop.send_replace(true);
         for reader in readers {
             let mut reads = reader.await.unwrap();

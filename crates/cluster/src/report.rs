@@ -24,7 +24,9 @@ use crate::types::{
 };
 
 pub use abbreviation::{Abbreviation, HistoryPrefix};
-pub use checks::{Checkup, Examination, Outage, VolumeCondition, VolumeContents, VolumeFault};
+pub use checks::{
+    Checkup, Examination, Outage, ReplayConflict, VolumeCondition, VolumeContents, VolumeFault,
+};
 
 /// The prefix, in `ServerReport::pending_restart`, of a logical slot that has not been copied yet.
 pub const UNCOPIED_SLOT: &str = "logical slot";
@@ -319,6 +321,12 @@ pub struct ServerReport {
     /// PostgreSQL has paused replay because the primary has a higher limit, such as `max_connections`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub limits_too_low: bool,
+    /// Replay waits for a session on this standby.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay_conflict: Option<Box<ReplayConflict>>,
+    /// Planned work is about to stop this standby or needs its replay, so it should get no new readers.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_draining: bool,
     /// Milliseconds since the last replayed commit, 0 when caught up.
     pub replay_lag_ms: u64,
     /// The term in which the walreceiver is streaming, if it is.

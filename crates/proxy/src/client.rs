@@ -16,7 +16,7 @@ mod orders;
 pub(crate) mod peering;
 mod pending_logins;
 mod pipeline_window;
-mod read_after;
+mod reader;
 mod recheck;
 pub(crate) mod replication;
 mod resolve_commit;
@@ -48,6 +48,7 @@ use self::info::ClientInfo;
 use self::pipeline_window::PipelineWindow;
 use crate::base::control::{ClientControl, ClientSignal};
 use crate::base::stats::PoolStat;
+use crate::config::target::Target;
 use crate::net::buffered::BufferedSocket;
 use crate::pool::Pool;
 use crate::pool::pooled::PooledServer;
@@ -66,6 +67,8 @@ pub struct Client {
     session: Session,
     server: Option<Box<PooledServer>>,
     waiting: Option<Rc<Waiter>>,
+    /// `None` for a client of the write port.
+    reader: Option<Box<reader::ReadRouting>>,
     delayed: Option<Box<departure::DelayedInput>>,
     window: PipelineWindow,
     commit_lookup: Option<Rc<RefCell<Option<CommitOutcome>>>>,
@@ -126,6 +129,7 @@ impl Client {
     ) -> Self {
         Self {
             window: PipelineWindow::new(ctx.pooler.now.get()),
+            reader: if pool.key.target == Target::Primary { None } else { Some(Box::default()) },
             ctx,
             pool,
             socket,
@@ -213,6 +217,9 @@ impl Client {
                 .or(self.moving.as_ref().map(|m| m.since)),
         );
         self.info.prepared.set(self.session.prepared());
+        if let Some(reader) = &mut self.reader {
+            reader.track_export(&self.pool, &self.session, self.server.as_deref());
+        }
         let busy = self.delays_switchover();
         if busy != self.busy {
             self.busy = busy;
@@ -415,8 +422,7 @@ impl Client {
         }
         let mut progressed = std::mem::take(&mut self.unread) && !self.socket.input.filled().is_empty();
         if !progressed {
-            // Stop reading: input would be buffered without limit, and an EOF would drop the waiting
-            // requests.
+            // Input would be buffered without limit, and an EOF would drop the requests that wait for this server.
             if (self.stalled || self.session.owes_commit()) && self.server.is_some() {
                 return Ok(false);
             }
@@ -427,11 +433,21 @@ impl Client {
             }
         }
         // Check the read lease after the request has arrived and before any of it is forwarded.
-        if self.server.is_some() && !self.check_lease(cx)? {
+        if self.server.is_some() && !self.may_use_server(cx)? {
             return Ok(false);
         }
         self.take_from_client(cx)?;
         Ok(progressed && self.lease_wait_since.is_none())
+    }
+
+    /// Whether the buffered input may go to the server that the client already has.
+    #[inline]
+    fn may_use_server(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
+        let begins_read = self.reader.is_some() && !self.fresh && self.session.is_between();
+        if begins_read {
+            self.update_fresh_reads();
+        }
+        Ok(self.check_lease(cx)? && (!begins_read || self.check_freshness(cx)?))
     }
 
     fn take_from_client(&mut self, cx: &mut Context<'_>) -> Result<(), SessionEnd> {
@@ -478,37 +494,55 @@ impl Client {
 
     /// Assigns a server or queues the client, and returns whether the input can be processed now.
     fn try_assign_server(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
+        self.update_fresh_reads();
         if !self.check_lease(cx)? {
             return Ok(false);
         }
+        if self.reader.is_some() {
+            return self.route_read(cx);
+        }
         match self.pool.try_get_for(&self.session, self.socket.input.filled()) {
             Some(server) => self.link(cx, server)?,
-            None => return self.wait().map(|()| false),
-        }
-        if self.waiting.is_some() {
-            self.socket.input.park();
+            None => self.wait_in(&self.pool.clone(), None),
         }
         Ok(self.waiting.is_none())
     }
 
-    fn wait(&mut self) -> Result<(), SessionEnd> {
+    /// Takes any connection of `pool`, or joins its queue.
+    fn acquire(&mut self, cx: &mut Context<'_>, pool: &Rc<Pool>) -> Result<(), SessionEnd> {
+        match pool.try_get(Some(&self.session)) {
+            Some(server) => return self.link(cx, server),
+            None => self.wait_in(pool, None),
+        }
+        Ok(())
+    }
+
+    /// Joins the queue of `pool`, for a connection to `server` or to any.
+    fn wait_in(&mut self, pool: &Rc<Pool>, server: Option<&Rc<str>>) {
+        if let Some(waiter) = self.begin_wait(pool.counts().2, server) {
+            pool.wait(&waiter);
+        }
+    }
+
+    /// Makes the request wait behind `ahead` others, or refuses it if that exceeds a limit.
+    fn begin_wait(&mut self, ahead: usize, server: Option<&Rc<str>>) -> Option<Rc<Waiter>> {
         let hold = &self.ctx.config.hold;
-        if self.pool.counts().2 >= hold.clients_max {
+        if ahead >= hold.clients_max {
             self.refuse("53300", "too many clients are waiting for a server connection (hold.clients_max)");
-            return Ok(());
+            return None;
         }
         let buffered_bytes = self.socket.input.filled().len();
         let Some(held) = HeldBytes::take(&self.ctx.pooler.global, buffered_bytes, hold.bytes_max) else {
             let message =
                 "statements waiting for a server connection exceed the memory limit (hold.bytes_max)";
             self.refuse("53200", message);
-            return Ok(());
+            return None;
         };
         self.socket.input.park();
-        let waiter = self.pool.wait(&self.control);
+        let waiter = Waiter::at(&self.control, server.map(|server| (server, &self.ctx.pooler.loads)));
         waiter.held.replace(Some(held));
-        self.waiting = Some(waiter);
-        Ok(())
+        self.waiting = Some(waiter.clone());
+        Some(waiter)
     }
 
     #[cold]
@@ -525,7 +559,8 @@ impl Client {
         let mut statement_cache = ctx.statement_cache.borrow_mut();
         let is_stalled = self.stalled && !self.fresh;
         let window = self.window.update(ctx.pooler.now.get(), self.session.counts().answers, is_stalled);
-        self.session.limit_pipeline(if !self.fresh && self.needs_boundary() { 1 } else { window });
+        let stops = !self.fresh && self.needs_boundary() || self.has_fresh_reads();
+        self.session.limit_pipeline(if stops { 1 } else { window });
         let source = self.socket.input.filled();
         let backend = self.server.as_mut().map(|s| &mut s.backend);
         self.session.refuse_pins(self.pool.refuses_pins.get());

@@ -8,6 +8,7 @@ pub(crate) mod backoff;
 mod balance;
 pub(crate) mod context;
 mod database_locks;
+pub(crate) mod exports;
 pub(crate) mod failures;
 mod functions;
 pub(crate) mod gates;
@@ -23,6 +24,8 @@ mod outage;
 pub(crate) mod parameter_cache;
 mod pinned;
 pub(crate) mod pooled;
+pub(crate) mod positions;
+mod reader_queue;
 mod reserve;
 mod scheduling;
 pub(crate) mod server_info;
@@ -92,9 +95,8 @@ pub struct Pool {
     /// Connections that exist or are being opened.
     total: Cell<usize>,
     pub(crate) opening: Cell<usize>,
-    /// The address of a server with more than its share of connections. The next connection to it that is
-    /// released is closed.
-    pub(crate) shed: RefCell<Option<Rc<str>>>,
+    /// A server with more than its share of the load, and the one to which a reader should move from there.
+    imbalance: RefCell<Option<(Rc<str>, Rc<str>)>>,
     /// The server to which `reopen` connects on the next tick.
     reopens_at: RefCell<Option<(Rc<str>, terminations::Reopen)>>,
     /// Connections to standbys, kept for use after a failover.
@@ -117,8 +119,8 @@ pub struct Pool {
     /// Whether statements that would pin one more client to a server connection are refused, because
     /// connections are scarce.
     pub refuses_pins: Cell<bool>,
-    /// When a client waiting for `tanist.read_after` last made the primary flush its WAL.
-    pub flushed_wal: Cell<Option<Instant>>,
+    /// The configuration turns fresh reads on for the pool's clients.
+    pub fresh_reads: Cell<bool>,
 }
 
 impl Pool {
@@ -140,7 +142,7 @@ impl Pool {
             waiters: RefCell::default(),
             total: Cell::new(0),
             opening: Cell::new(0),
-            shed: RefCell::default(),
+            imbalance: RefCell::default(),
             reopens_at: RefCell::default(),
             warm: WarmServers::default(),
             slow_start: SlowStart::default(),
@@ -154,7 +156,7 @@ impl Pool {
             backoff: Backoff::default(),
             functions: Rc::new(functions::cache(ctx, &key).into()),
             refuses_pins: Cell::new(false),
-            flushed_wal: Cell::new(None),
+            fresh_reads: Cell::new(config.has_fresh_reads(&key.database, &key.user)),
             key,
         })
     }
@@ -224,12 +226,10 @@ impl Pool {
         Some(server)
     }
 
-    /// Joins the queue. `control` is woken when the waiter has a connection or an error.
-    pub fn wait(self: &Rc<Self>, control: &Rc<ClientControl>) -> Rc<Waiter> {
-        let waiter = Waiter::new(control);
+    /// Joins the queue. The waiter is woken when it has a connection or an error.
+    pub fn wait(self: &Rc<Self>, waiter: &Rc<Waiter>) {
         self.waiters.borrow_mut().push_back(waiter.clone());
         self.serve_queue();
-        waiter
     }
 
     /// Waits in the queue for a connection.
@@ -238,7 +238,8 @@ impl Pool {
             return Ok(server);
         }
         let control = Rc::new(ClientControl::default());
-        let waiter = self.wait(&control);
+        let waiter = Waiter::new(&control);
+        self.wait(&waiter);
         // Leave the queue if this future is dropped, so that no connection is assigned to it.
         let _leaves = WaitGuard(&waiter);
         std::future::poll_fn(|cx| {
@@ -266,7 +267,7 @@ impl Pool {
             return;
         }
         let too_many = self.share.taken() > self.max_size();
-        let unwanted = self.is_unwanted(&server) || self.paused.get() || too_many || self.is_shed(&server);
+        let unwanted = self.is_unwanted(&server) || self.paused.get() || too_many;
         if !server.backend.clean || !admitted || old || unwanted {
             if old || !server.backend.clean {
                 self.replace_if_last(&ctx, &server);
@@ -284,7 +285,7 @@ impl Pool {
         // While logins are paced after a promotion, serve this thread's waiters first. Handing a TLS
         // connection to another thread would close it and cost a new login.
         let oldest = || self.oldest(&ctx).map(|since| if self.slow_start.is_active() { 0 } else { since });
-        if let Some(thread) = self.share.next_elsewhere(ctx.index, oldest) {
+        if let Some(thread) = self.share.next_elsewhere(ctx.index, Some(&server.address), oldest) {
             return self.hand_over(&ctx, server, thread);
         }
         if self.has_waiters() {
@@ -353,10 +354,17 @@ impl Pool {
 
     fn assign_or_open(self: &Rc<Self>, borrows: bool) {
         let Some(ctx) = self.ctx.upgrade() else { return };
+        let has_readers = self.key.target != Target::Primary;
+        if has_readers {
+            self.assign_to_readers(&ctx);
+        }
         loop {
             self.drop_abandoned();
             if self.waiters.borrow().is_empty() {
                 return self.publish_waiters(&ctx, false);
+            }
+            if has_readers {
+                break;
             }
             let Some(server) = self.take_idle(None) else { break };
             let first = self.waiters.borrow_mut().pop_front();
@@ -371,6 +379,16 @@ impl Pool {
             self.open_missing(&ctx);
         }
         self.publish_waiters(&ctx, borrows);
+    }
+
+    /// The first waiter for which no login is under way.
+    fn first_unserved(&self) -> Option<Rc<Waiter>> {
+        self.waiters
+            .borrow()
+            .iter()
+            .filter(|waiter| !waiter.is_abandoned.get())
+            .nth(self.opening.get())
+            .cloned()
     }
 
     /// Removes abandoned waiters from the head of the queue. `sweep` handles the rest on each tick.
@@ -406,8 +424,10 @@ impl Pool {
                 return false;
             }
             let (now, under_way) = (Instant::now(), self.opening.get());
-            let candidates = routing.candidates(self.route_request.get()).iter();
-            ctx.loads.least(candidates.filter(|a| self.backoff.may_try(a, now, under_way)))
+            let wanted = self.first_unserved().and_then(|waiter| self.server_of(&routing, &waiter));
+            let candidates =
+                wanted.as_ref().map_or(routing.candidates(self.route_request.get()), std::slice::from_ref);
+            ctx.loads.least(candidates.iter().filter(|a| self.backoff.may_try(a, now, under_way)))
         };
         // If every server is in backoff, the queue is served again when a backoff ends.
         let Some((address, load)) = least else { return false };
@@ -489,7 +509,7 @@ impl Pool {
     ) -> Option<PoolSlot> {
         let ctx = self.ctx.upgrade()?;
         if self.paused.get() {
-            client.0.renew(|| {});
+            client.0.withdraw();
             return None;
         }
         if self.share.taken() >= self.share.capacity() && !self.close_oldest() {
@@ -519,7 +539,7 @@ impl Pool {
             ctx.global.serve_all_queues_soon();
         }
         ctx.serve_queues_soon();
-        if let Some(thread) = self.share.next_elsewhere(ctx.index, || self.oldest(&ctx)) {
+        if let Some(thread) = self.share.next_elsewhere(ctx.index, None, || self.oldest(&ctx)) {
             let key = self.key.clone();
             ctx.threads.post(thread, move |ctx| ctx.pool(&key).serve_queue());
         }

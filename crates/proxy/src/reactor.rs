@@ -33,6 +33,7 @@ use crate::pool::context::PoolContext;
 use crate::pool::global::GlobalPools;
 use crate::server::dialer::Dialer;
 use crate::server::tls::Connector;
+use crate::topology::lease_gate::LeaseGate;
 use crate::topology::reachability::Reachability;
 use crate::topology::subscription::TopologySubscriber;
 
@@ -82,6 +83,8 @@ pub struct Reactor {
     /// When this thread learned of the current primary.
     term_began: Cell<Option<Instant>>,
     staleness: RefCell<Staleness<Instant>>,
+    /// The servers that have recently left the cluster, and when.
+    removed: RefCell<BTreeMap<Rc<str>, Instant>>,
     /// The last `MergedRoutes::witnessed_loss` for which the clients were disconnected.
     handled_loss: Cell<u64>,
     /// The last term that had a primary.
@@ -139,8 +142,10 @@ impl Reactor {
                 secrets: RefCell::new(Rc::new(secrets)),
                 cluster_hba: subscriber.as_ref().map(|subscriber| subscriber.hba().clone()),
             };
+            let leases = subscriber.as_ref().filter(|_| config.rds.is_none()).map(|it| it.leases().clone());
+            let lease = LeaseGate::new(leases);
             Self {
-                frontend: Rc::new(ClientContext::new(clients, pooler.clone(), auth, tls.clients)),
+                frontend: Rc::new(ClientContext::new(clients, pooler.clone(), auth, tls.clients, lease)),
                 threads,
                 config,
                 pooler,
@@ -152,6 +157,7 @@ impl Reactor {
                 reachability: Reachability::default(),
                 term_began: Cell::new(None),
                 staleness: RefCell::default(),
+                removed: RefCell::default(),
                 handled_loss: Cell::default(),
                 served_term: Cell::default(),
                 served_primary: Cell::default(),
@@ -164,7 +170,7 @@ impl Reactor {
         let old = self.config.replace(new);
         self.pooler.reconfigure(old, new);
         if let Some(subscriber) = &self.subscriber {
-            subscriber.leases().want(new.needs_leases());
+            subscriber.leases().update(new.needs_leases());
         }
         if new.cluster.is_none() {
             self.reroute_fixed();
@@ -178,7 +184,7 @@ impl Reactor {
     pub async fn run(self: Rc<Self>, mut inbox: Inbox<Self>, mut pool_inbox: Inbox<PoolContext>) {
         let mut routes = self.pooler.dialer.routes.clone();
         if let Some(subscriber) = &self.subscriber {
-            subscriber.leases().want(self.config.needs_leases());
+            subscriber.leases().update(self.config.needs_leases());
             let held = subscriber.leases().held();
             tokio::task::spawn_local(follow_leases(Rc::downgrade(&self.frontend), held));
         }
@@ -244,6 +250,9 @@ impl Reactor {
     fn tick(self: &Rc<Self>, tidy: bool) {
         self.pooler.tick(tidy);
         if tidy {
+            if let Some(subscriber) = &self.subscriber {
+                subscriber.leases().update(self.config.needs_leases());
+            }
             self.frontend.check_servers();
             self.frontend.check_clients();
             if self.term_began.get().is_some_and(|began| began.elapsed() < VIRTUAL_IP_DEPARTURE) {

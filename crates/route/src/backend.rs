@@ -7,6 +7,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::prepared::Statement;
+use crate::reader::Instance;
 use crate::routes::TransactionOrigin;
 use crate::settings::Settings;
 
@@ -50,6 +51,8 @@ pub struct Backend {
     /// The timeline that the server reported; 0 if it was not queried. The proxy's `term` may be stale, so
     /// only the timeline reliably identifies the term in which a transaction ran.
     pub timeline: u32,
+    /// The run of the server to which the connection leads.
+    pub instance: Instance,
     /// The values of the server's ParameterStatus messages.
     pub reported: Arc<BTreeMap<String, String>>,
     on_standby: bool,
@@ -90,6 +93,7 @@ impl Backend {
         Self {
             term,
             timeline: 0,
+            instance: Instance::default(),
             on_standby: reports_standby(&reported),
             reported: Arc::new(reported),
             settings: Arc::default(),

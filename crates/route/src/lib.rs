@@ -14,6 +14,7 @@
 //! | What a database's functions leave in a session | [`FunctionCache`] |
 //! | How a pool logs in, and which clients may use its connections | [`login`] |
 //! | Which pool gets a connection | [`scheduler`] |
+//! | Which server answers a client of the read port | [`readable`], [`reader`] |
 //! | Building blocks | [`sql`] (statement classification), [`Pin`] (why a client keeps its server), [`SendPlan`] |
 //! | Cluster topology | [`routes`] (pushed by agents), [`merge`] (one view of them), [`lease`] (strict reads), [`cut_off`] |
 #![no_std]
@@ -33,6 +34,7 @@ mod plan;
 pub mod prepared;
 pub mod read_after;
 pub mod readable;
+pub mod reader;
 pub mod routes;
 pub mod scheduler;
 pub mod session;

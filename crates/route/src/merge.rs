@@ -230,6 +230,7 @@ mod tests {
             lag_bytes: None,
             maintenance: false,
             unreachable: false,
+            obstacles: Default::default(),
         }
     }
 

@@ -74,6 +74,7 @@ mod tests {
             lag_bytes: None,
             maintenance: false,
             unreachable: false,
+            obstacles: Default::default(),
         }
     }
 

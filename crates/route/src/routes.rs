@@ -108,6 +108,35 @@ pub struct RouteMember {
     pub maintenance: bool,
     /// The sending agent has no recent report from the member.
     pub unreachable: bool,
+    #[serde(default, skip_serializing_if = "ReadObstacles::is_empty")]
+    pub obstacles: ReadObstacles,
+}
+
+/// Why readers should avoid a standby for a while.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReadObstacles {
+    /// Planned work waits for the running reads to end.
+    pub is_draining: bool,
+    /// A long query holds up replay.
+    pub is_replay_blocked: bool,
+    /// The backends that wait behind that query's lock.
+    pub waiting: Vec<u32>,
+}
+
+impl ReadObstacles {
+    fn of(server: &ServerReport) -> Self {
+        let conflict = server.replay_conflict.as_deref().filter(|conflict| conflict.is_lasting);
+        Self {
+            is_draining: server.is_draining,
+            is_replay_blocked: conflict.is_some(),
+            waiting: conflict.map(|conflict| conflict.waiting.clone()).unwrap_or_default(),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        !self.is_draining && !self.is_replay_blocked
+    }
 }
 
 /// The facts about a leadership term that are needed to resolve an in-doubt commit.
@@ -307,6 +336,7 @@ fn member(
         lag_bytes: leading.and_then(|l| behind(l.end)),
         maintenance: is_excluded || is_outgoing || is_unfit,
         unreachable: fresh.is_none(),
+        obstacles: readable.map(ReadObstacles::of).unwrap_or_default(),
     }
 }
 
@@ -411,7 +441,7 @@ impl RouteMember {
     /// Whether this is a standby that may serve reads, apart from its lag.
     #[must_use]
     pub fn is_serving_standby(&self) -> bool {
-        self.role == RouteRole::Standby && !self.maintenance && !self.unreachable
+        self.role == RouteRole::Standby && !self.maintenance && !self.unreachable && self.obstacles.is_empty()
     }
 
     /// All fields except the lags.
@@ -425,10 +455,11 @@ impl RouteMember {
             streaming,
             maintenance,
             unreachable,
+            obstacles,
             replay_lag_ms: _,
             lag_bytes: _,
         } = self;
-        (name, postgres, agent, zone, role, streaming, maintenance, unreachable)
+        (name, postgres, agent, zone, role, streaming, maintenance, unreachable, obstacles)
     }
 }
 

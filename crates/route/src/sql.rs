@@ -92,6 +92,8 @@ pub struct StatementTraits {
     pub reads_sequence: bool,
     /// Calls `statement_timestamp`.
     pub reads_start_time: bool,
+    /// Calls `pg_export_snapshot`.
+    pub exports_snapshot: bool,
     /// Contains a string with a backslash, so the end of the string depends on the session's settings.
     pub backslash: bool,
 }
@@ -169,6 +171,7 @@ impl StatementTraits {
             b"set_config" => self.sets_local = true,
             b"pg_cancel_backend" | b"pg_terminate_backend" => self.signals = true,
             b"statement_timestamp" => self.reads_start_time = true,
+            b"pg_export_snapshot" => self.exports_snapshot = true,
             b"pg_temp" => self.temporary = true,
             b"pg_advisory_lock"
             | b"pg_advisory_lock_shared"
@@ -310,6 +313,7 @@ const SIGNIFICANT_WORDS: &[&[u8]] = &[
     b"pg_advisory_unlock_all",
     b"pg_advisory_unlock_shared",
     b"pg_cancel_backend",
+    b"pg_export_snapshot",
     b"pg_settings",
     b"pg_temp",
     b"pg_terminate_backend",

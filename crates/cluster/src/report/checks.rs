@@ -46,6 +46,22 @@ pub struct Checkup {
     pub closed_ports: BTreeSet<crate::NodeId>,
 }
 
+/// The oldest session that replay may be waiting for. Its statement is left out, because it can contain secrets.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReplayConflict {
+    pub pid: u32,
+    pub user: String,
+    pub database: String,
+    pub application: String,
+    /// The age of its transaction.
+    pub age_s: u64,
+    /// The conflict is more than a short query's, so other readers should avoid this standby.
+    pub is_lasting: bool,
+    /// The backends that wait for a lock behind replay.
+    pub waiting: Vec<u32>,
+}
+
 /// The result of the checks that need the facts of several members, which one agent collects now and then.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

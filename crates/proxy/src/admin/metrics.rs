@@ -21,6 +21,8 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use route::reader::Reason;
+use strum::VariantArray;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
@@ -138,6 +140,7 @@ pub async fn text(reactor: &Rc<Reactor>) -> String {
     let mut page = MetricsPage::new("tanist_proxy_", MetricsFormat::Text, &[]);
     process(&mut page, reactor, &totals, objects);
     cluster(&mut page, reactor, &totals);
+    reads(&mut page, threads).await;
     pools(&mut page, &by_pool);
     databases(&mut page, reactor, &by_pool, &done);
     page.end()
@@ -181,12 +184,30 @@ fn cluster(page: &mut MetricsPage, reactor: &Reactor, totals: &MetricTotals) {
     }
     let held = reactor.pooler.global.held.load(Ordering::Relaxed);
     catalog::HELD_BYTES.write(page, held);
-    if reactor.config.needs_leases() {
+    if reactor.subscriber.as_ref().is_some_and(|subscriber| subscriber.leases().is_wanted()) {
         let valid = u8::from(reactor.frontend.lease.covers(routing.term));
         catalog::LEASE_VALID.write(page, valid);
         catalog::LEASE_WAITS_TOTAL.write(page, totals.lease_waits);
     }
     catalog::BUSY_CLIENTS.write(page, totals.busy);
+}
+
+async fn reads(page: &mut MetricsPage, threads: &ReactorMailboxes) {
+    let here = |reactor: &Rc<Reactor>| {
+        let counters = &reactor.frontend.counters;
+        let on_primary = counters.fresh_on_primary.each_ref().map(Cell::get);
+        (counters.fresh_on_standby.get(), on_primary, reactor.pooler.positions.queries.get())
+    };
+    let all = threads.call_all(here).await;
+    let metric = catalog::FRESH_READS_TOTAL;
+    metric.begin(page);
+    let on_standby: u64 = all.iter().map(|(count, _, _)| count).sum();
+    page.value(metric.name, &[("server", "standby"), ("reason", "none")], on_standby);
+    for reason in Reason::VARIANTS {
+        let count: u64 = all.iter().map(|(_, counts, _)| counts[*reason as usize]).sum();
+        page.value(metric.name, &[("server", "primary"), ("reason", reason.into())], count);
+    }
+    catalog::POSITION_QUERIES_TOTAL.write(page, all.iter().map(|(_, _, queries)| queries).sum::<u64>());
 }
 
 /// Writes the per-pool metrics.

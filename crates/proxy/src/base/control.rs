@@ -15,7 +15,7 @@ pub struct ClientControl {
 pub enum ClientSignal {
     /// Cancel the running request.
     Cancel = 1,
-    /// Check whether the client's server was demoted or became unreachable.
+    /// Check whether the client's server was demoted, became unreachable or keeps a read waiting behind replay.
     ServerDemoted = 2,
     /// Disconnect now, because of KILL or a shutdown.
     End = 4,

@@ -3,6 +3,9 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use route::reader::Reason;
+use strum::VariantArray;
+
 /// What is counted per pool, in the order of PgBouncer's SHOW STATS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PoolStat {
@@ -92,6 +95,10 @@ pub struct ProxyCounters {
     pub terms: Cell<u64>,
     /// In-doubt commits by outcome: committed, not committed, unknown.
     pub settled: [Cell<u64>; 3],
+    /// Fresh reads that a standby answered.
+    pub fresh_on_standby: Cell<u64>,
+    /// Fresh reads that the primary answered, by `route::reader::Reason`.
+    pub fresh_on_primary: [Cell<u64>; Reason::VARIANTS.len()],
 }
 
 pub fn count(cell: &Cell<u64>) {

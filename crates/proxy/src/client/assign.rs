@@ -2,12 +2,10 @@
 
 use std::task::Context;
 
-use route::read_after::READ_AFTER;
 use wire::back::Diagnostic;
 
-use super::{Client, SessionEnd, read_after};
+use super::{Client, SessionEnd};
 use crate::base::stats::PoolStat;
-use crate::config::target::Target;
 use crate::pool::pooled::PooledServer;
 use crate::server::ConnectError;
 
@@ -16,6 +14,9 @@ impl Client {
     pub(super) fn poll_assignment(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
         if self.waiting.is_some() {
             self.watch_for_departure(cx)?;
+            if self.reader.as_ref().is_some_and(|reader| reader.is_searching(self.waiting.as_ref())) {
+                return self.poll_search(cx);
+            }
         }
         let Some(result) = self.waiting.as_ref().and_then(|w| w.result.borrow_mut().take()) else {
             return Ok(false);
@@ -44,8 +45,8 @@ impl Client {
         Ok(())
     }
 
-    /// Attaches the server connection once the server has replayed up to `tanist.read_after`. A connection
-    /// that predates the loss of its server is closed instead, and the client then requests another.
+    /// Attaches the server connection if it is suitable. A connection that predates the loss of its server is
+    /// closed instead, one that a reader may not use is released, and the client then requests another.
     pub(super) fn link(&mut self, cx: &mut Context<'_>, server: Box<PooledServer>) -> Result<(), SessionEnd> {
         // Close connections that were opened before this server was lost. They could be about to fail too,
         // and a statement is retried only once. Only a newer login shows that the server still works.
@@ -53,22 +54,19 @@ impl Client {
         if lost.is_some_and(|(address, at)| server.address == *address && server.opened <= *at) {
             return Ok(());
         }
+        if self.reader.is_some() && !self.admit_read(&server) {
+            server.slot.pool.clone().give_back(server);
+            return Ok(());
+        }
         self.lost = None;
         let terminated = server.slot.pool.share.terminations.last();
         if self.admission.login.borrow().needs_recheck(terminated, server.role.as_deref()) {
             server.slot.pool.clone().give_back(server);
             self.waiting = Some(self.recheck());
+            self.socket.input.park();
             return Ok(());
         }
-        let after = match self.pool.key.target {
-            Target::Primary => None,
-            Target::Replica | Target::Any => self.session.settings().get(READ_AFTER),
-        };
-        let Some(lsn) = after.and_then(|text| read_after::awaited(&server, text)) else {
-            return self.attach(cx, server);
-        };
-        self.waiting = Some(read_after::begin(&self.ctx.pooler, server, lsn, &self.control));
-        Ok(())
+        self.attach(cx, server)
     }
 
     /// Whether the server was the primary of an earlier term, and so must receive no more requests.

@@ -99,6 +99,7 @@ impl ClientContext {
         pooler: Rc<PoolContext>,
         auth: Authenticator,
         tls: Option<TlsTerminator>,
+        lease: LeaseGate,
     ) -> Self {
         let config = pooler.config.clone();
         let statement_cache = StatementCache::new(pooler.index as u64, pooler.threads.count() as u64);
@@ -112,7 +113,7 @@ impl ClientContext {
             counters: ProxyCounters::default(),
             write_latency: RefCell::default(),
             statement_cache: RefCell::new(statement_cache),
-            lease: LeaseGate::default(),
+            lease,
             busy: Cell::new(0),
             moves_short_pins_at: Cell::new(Instant::now()),
             cut_off: Cell::new(None),

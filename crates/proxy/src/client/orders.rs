@@ -29,22 +29,15 @@ impl Client {
             return Err(SessionEnd);
         }
         self.leaving |= self.control.take(ClientSignal::Drain);
-        if self.control.take(ClientSignal::ServerDemoted) {
-            let kept = |s: &PooledServer| {
-                self.ctx.pooler.routing.borrow().keeps(
-                    s.slot.pool.route_request.get(),
-                    &s.address,
-                    s.was_primary,
-                )
-            };
-            if self.server.as_ref().is_some_and(|s| !kept(s)) {
-                // Process the replies that have already arrived before giving the server up.
-                let heard = self.poll_server(cx)?;
-                if self.server.is_some() && !heard {
-                    self.lose(cx, ConnectionLoss::Silent, None)?;
-                } else {
-                    self.control.give(ClientSignal::ServerDemoted);
-                }
+        if self.control.take(ClientSignal::ServerDemoted)
+            && self.server.as_ref().is_some_and(|server| self.must_abandon(server))
+        {
+            // Process the replies that have already arrived before giving the server up.
+            let heard = self.poll_server(cx)?;
+            if self.server.is_some() && !heard {
+                self.lose(cx, ConnectionLoss::Silent, None)?;
+            } else {
+                self.control.give(ClientSignal::ServerDemoted);
             }
         }
         if self.control.take(ClientSignal::CheckLiveness)
@@ -74,6 +67,14 @@ impl Client {
             self.heartbeat(cx)?;
         }
         Ok(true)
+    }
+
+    /// Whether the server is lost, or keeps a read waiting that another server could answer.
+    fn must_abandon(&self, server: &PooledServer) -> bool {
+        let routing = self.ctx.pooler.routing.borrow();
+        !routing.keeps(server.slot.pool.route_request.get(), &server.address, server.was_primary)
+            || routing.stuck.contains(&(server.address.clone(), server.key.0))
+                && self.session.can_repeat_read()
     }
 
     /// Processes the server's latest replies, then disconnects the client if it is still over a timeout.
@@ -107,7 +108,7 @@ impl Client {
         } else if self.moving.is_some()
             || self.session.is_inspecting() && self.session.transaction() == TransactionStatus::Idle
         {
-            // The socket is not read while the session is inspected or moved, so it may hold a request.
+            // The socket is not read while the session is inspected, so it may hold a request.
             let _ = self.socket.poll_fill(cx);
             if !self.socket.input.filled().is_empty() {
                 self.refuse("57014", "canceling statement due to user request");

@@ -5,6 +5,7 @@
 
 use route::Settings;
 use route::read_after::READ_AFTER;
+use route::reader::FRESH_READS;
 
 use crate::auth::LoginError;
 use crate::config::target::Target;
@@ -33,8 +34,10 @@ pub fn take(settings: &mut Settings) -> Result<Option<Target>, LoginError> {
             invalid(READ_AFTER, lsn, "The value must be an LSN, as returned by SHOW tanist.lsn.")
         })?;
     }
+    switch(settings, FRESH_READS)?;
     let target = settings.remove(TARGET);
-    let unknown = settings.keys().find(|name| name.starts_with(PREFIX) && *name != READ_AFTER);
+    let unknown =
+        settings.keys().find(|name| name.starts_with(PREFIX) && *name != READ_AFTER && *name != FRESH_READS);
     if let Some(name) = unknown {
         // PostgreSQL's message for a reserved prefix (`assignable_custom_variable_name` in guc.c).
         let message =
@@ -72,6 +75,7 @@ mod tests {
             (TARGET, "", "22023"),
             ("tanist.targets", "read", "42602"),
             (READ_AFTER, "yesterday", "22023"),
+            (FRESH_READS, "very", "22023"),
         ] {
             let refused = said(&[(name, value)]).0.expect_err(name);
             assert!(refused.starts_with(code) && refused.contains(name), "{refused}");

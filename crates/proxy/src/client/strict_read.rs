@@ -1,4 +1,4 @@
-//! Strict reads: holds a client's requests to the primary while the proxy has no valid lease.
+//! Holds strict and fresh reads while the proxy has no valid lease.
 
 use std::task::Context;
 
@@ -22,6 +22,9 @@ impl Client {
     /// Whether a strict read must wait: the client uses the primary, or is about to, and the proxy has no
     /// read lease for that term.
     fn must_wait(&self) -> bool {
+        if self.reader.is_some() && self.has_fresh_reads() && self.lacks_lease_for_fresh_read() {
+            return true;
+        }
         if !self.pool.strict.get() {
             return false;
         }
@@ -39,6 +42,18 @@ impl Client {
             }
         };
         !self.ctx.lease.covers(term)
+    }
+
+    /// A fresh read relies on the primary's position when its transaction begins, and later only if it runs there.
+    fn lacks_lease_for_fresh_read(&self) -> bool {
+        let routing = self.ctx.pooler.routing.borrow();
+        let term = match &self.server {
+            Some(server) if server.was_primary => server.backend.term,
+            Some(_) if self.fresh || !self.session.is_between() => return false,
+            Some(_) | None if routing.primary.is_none() => return false,
+            Some(_) | None => routing.term,
+        };
+        !self.ctx.lease.covers_fresh_read(term, self.ctx.pooler.now.get())
     }
 
     /// Keeps the request buffered until a lease arrives or `hold.timeout_s` expires.

@@ -114,6 +114,13 @@ impl Config {
     }
 
     #[must_use]
+    pub fn has_fresh_reads(&self, database: &str, user: &str) -> bool {
+        let of_user = self.user(user).and_then(|u| u.fresh_reads);
+        let of_database = self.database(database).0.and_then(|d| d.fresh_reads);
+        of_user.or(of_database).unwrap_or(self.pool.fresh_reads)
+    }
+
+    #[must_use]
     pub fn user(&self, name: &str) -> Option<&UserLimits> {
         let by = |name: &str| self.users.iter().find(|u| u.name == name);
         by(name).or_else(|| by(ANY))

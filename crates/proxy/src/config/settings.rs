@@ -168,9 +168,13 @@ section! {
         lag_ms_max: u64 = route::readable::LAG_MS_MAX => show();
         /// With `strict`, a statement goes to the primary only while a lease confirms that it is still the primary.
         read_consistency: ReadConsistency = ReadConsistency::Relaxed => show();
+        /// Each transaction of a read-only client sees all commits that were acknowledged before it began.
+        fresh_reads: bool = false;
+        /// How long a fresh read waits for a standby to catch up. The primary then answers.
+        fresh_reads_wait as "fresh_reads_wait_s": Duration = Duration::from_millis(10);
         /// Number of connections that a pool with clients keeps open to each standby, for use after a failover.
         warm: usize = 1;
-        /// How long a read-only client waits for a standby to replay WAL up to `tanist.read_after`.
+        /// How long a read-only client waits for a standby to replay WAL up to `tanist.read_after`, or what the client has seen on its previous standby.
         read_after_timeout as "read_after_timeout_s": Duration = seconds(1);
         /// After `read_after_timeout_s`, `leader` runs the statement on the primary and `fail` raises error 57014.
         read_after_late: LateReplicaPolicy = LateReplicaPolicy::Leader;
@@ -257,6 +261,8 @@ section! {
         mode: Option<PoolMode> = None => pgbouncer("pool_mode");
         /// Overrides `pool.resolve_autocommit`.
         resolve_autocommit: Option<bool> = None;
+        /// Overrides `pool.fresh_reads`.
+        fresh_reads: Option<bool> = None;
         /// Overrides `pool.lag_ms_max`.
         lag_ms_max: Option<u64> = None;
         /// Overrides `pool.read_consistency`.
@@ -293,6 +299,8 @@ section! {
         mode: Option<PoolMode> = None => pgbouncer("pool_mode");
         /// Overrides `pool.resolve_autocommit`.
         resolve_autocommit: Option<bool> = None;
+        /// Overrides `pool.fresh_reads`.
+        fresh_reads: Option<bool> = None;
         /// Timeouts for the user's clients.
         timeouts: TimeoutOverrides = TimeoutOverrides::default();
     }

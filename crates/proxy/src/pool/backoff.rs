@@ -31,6 +31,13 @@ impl Backoff {
         self.0.borrow().get(address).is_none_or(|f| under_way == 0 && now >= f.at + f.pause)
     }
 
+    /// Whether the last login to this address has failed within the last second.
+    #[inline]
+    #[must_use]
+    pub fn has_failed(&self, address: &str) -> bool {
+        self.0.borrow().get(address).is_some_and(|failure| failure.at.elapsed() < Duration::from_secs(1))
+    }
+
     /// Records the failure of a login that began at `begun`, and returns the delay before the next attempt.
     pub fn failed(&self, address: &Rc<str>, begun: Instant, now: Instant) -> Duration {
         let mut failures = self.0.borrow_mut();

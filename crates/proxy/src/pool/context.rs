@@ -10,6 +10,7 @@ use route::scheduler::{Limits, Scheduler};
 
 use super::global::GlobalPools;
 use super::load::ServerLoads;
+use super::positions::PositionQueries;
 use super::server_info::ServerInfo;
 use super::{Pool, PoolKey};
 use crate::base::mailbox::Mailboxes;
@@ -44,6 +45,7 @@ pub struct PoolContext {
     /// When the current statistics period began, and the one before it.
     pub periods: Cell<(Instant, Instant)>,
     pub loads: ServerLoads,
+    pub positions: PositionQueries,
     pub(super) on_login_failure: LoginFailureHook,
     pools: RefCell<BTreeMap<PoolKey, Rc<Pool>>>,
     servers: RefCell<Vec<Weak<ServerInfo>>>,
@@ -85,6 +87,7 @@ impl PoolContext {
             dialer,
             periods: Cell::new((Instant::now(), Instant::now())),
             loads: ServerLoads::default(),
+            positions: PositionQueries::default(),
             on_login_failure,
             pools: RefCell::default(),
             servers: RefCell::default(),
@@ -99,6 +102,8 @@ impl PoolContext {
     pub fn tick(self: &Rc<Self>, tidy: bool) {
         self.now.set(Instant::now());
         self.count_pinned();
+        self.loads.sample(self.index, &self.global.loads);
+        self.positions.wake_readers();
         let mut warm_counts = WarmCounts::default();
         for pool in self.pools() {
             pool.maintain_functions(self);
@@ -107,7 +112,7 @@ impl PoolContext {
             if pool.has_waiters() {
                 pool.expire_waiters(self);
             }
-            pool.rebalance(self);
+            pool.check_balance(self);
             pool.maintain_min_size();
             self.config.hold.notify.into_iter().for_each(|notify| pool.send_wait_notices(notify));
             if tidy {
@@ -122,6 +127,10 @@ impl PoolContext {
         if tidy {
             self.leave_room();
             self.loads.remove_unused();
+            self.positions
+                .known
+                .borrow_mut()
+                .retain(|address| self.routing.borrow().drainable.contains(address));
             self.servers.borrow_mut().retain(|s| s.strong_count() > 0);
             self.end_period();
         }
@@ -150,6 +159,7 @@ impl PoolContext {
             pool.route_request
                 .set(RouteRequest { lag_ms_max: entry.lag_ms_max(new), ..pool.route_request.get() });
             pool.strict.set(entry.is_strict(new));
+            pool.fresh_reads.set(new.has_fresh_reads(database, user));
             pool.reserve.set(new.reserve(database, user));
             pool.retention.set(new.retention(database));
             let dbname = entry.dbname(database).to_string();

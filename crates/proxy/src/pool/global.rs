@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 use super::PoolKey;
 use super::failures::Failures;
 use super::gates::AdminState;
+use super::load::SharedLoads;
 use super::outage::Outage;
 use super::shared::SharedPool;
 use super::shared_scheduler::SharedScheduler;
@@ -28,6 +29,7 @@ pub struct GlobalPools {
     /// Failed connections to the primary.
     pub(crate) outage: Mutex<Outage>,
     pub(crate) failures: Mutex<Failures>,
+    pub(super) loads: Mutex<SharedLoads>,
     pub(crate) scheduler: Arc<SharedScheduler>,
     /// One for each thread.
     pub queues_changed: Box<[Notify]>,
@@ -49,6 +51,7 @@ impl GlobalPools {
             held: AtomicUsize::new(0),
             outage: Mutex::default(),
             failures: Mutex::default(),
+            loads: Mutex::default(),
             scheduler: Arc::new(SharedScheduler::new(started)),
             queues_changed: (0..threads).map(|_| Notify::new()).collect(),
             catalogs: Mutex::default(),

@@ -10,6 +10,7 @@ use route::Session;
 use super::load::ServerLoads;
 use super::pooled::PooledServer;
 use super::shared::SharedPool;
+use crate::topology::routing::is_same;
 
 /// Connections are boxed, so that passing one around moves only a pointer.
 pub(crate) type ServerList = Vec<Box<PooledServer>>;
@@ -78,16 +79,23 @@ impl IdleServers {
         })
     }
 
+    /// Like `best_for`, among the connections to `address`.
+    #[inline]
+    pub fn best_at(&self, address: &Rc<str>, session: Option<&Session>) -> Option<Box<PooledServer>> {
+        self.remove(|servers| {
+            let there =
+                || servers.iter().enumerate().rev().filter(|(_, server)| is_same(&server.address, address));
+            let own = there()
+                .take(SEARCH_MAX)
+                .find(|(_, server)| session.is_none_or(|it| it.is_own(&server.backend)));
+            own.or_else(|| there().next()).map(|(at, _)| at)
+        })
+    }
+
     /// Takes a connection to the least loaded server.
     #[must_use]
     pub fn least(&self, loads: &ServerLoads) -> Option<Box<PooledServer>> {
         self.remove(|servers| loads.pick(servers.iter().map(|s| &s.load)))
-    }
-
-    /// Takes a connection to `address`.
-    #[must_use]
-    pub fn one_at(&self, address: &Rc<str>) -> Option<Box<PooledServer>> {
-        self.remove(|servers| servers.iter().position(|s| s.address == *address))
     }
 
     /// Takes the least recently used connection.

@@ -1,26 +1,30 @@
 //! Balances load across servers.
 //!
-//! The server with the fewest active connections and logins is chosen, and ties rotate. A slow standby
-//! accumulates active connections and so gets less new work. All pools of a thread share the counts.
+//! A new reader gets the server with the fewest active connections, waiters and logins, and ties rotate. A slow
+//! standby accumulates these, and so loses readers. All pools of a thread share the counts.
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use os::sync::Mutex;
 
-use crate::base::stats::{TICK, micros};
+/// The weight of the latest tick in a server's average load.
+const SAMPLE_WEIGHT: f32 = 0.25;
+const MOVE_INTERVAL: Duration = Duration::from_millis(150);
 
 #[derive(Debug, Default)]
 pub struct ServerLoad {
     in_use: Cell<u32>,
     opening: Cell<u32>,
     turn: Cell<u64>,
+    /// The mean of `in_use` over the last few ticks.
+    average: Cell<f32>,
 }
 
-/// Counts one connection in use, or one login that is under way, until it is dropped.
+/// Counts one connection in use or wanted, or one login that is under way, until it is dropped.
 pub struct LoadGuard {
     load: Rc<ServerLoad>,
     counter: Counter,
@@ -53,7 +57,7 @@ impl Drop for LoadGuard {
 
 impl ServerLoad {
     /// The sort key. The server with the lowest one is chosen.
-    fn rank(&self) -> (u32, u64) {
+    pub fn rank(&self) -> (u32, u64) {
         (self.in_use.get() + self.opening.get(), self.turn.get())
     }
 }
@@ -62,7 +66,6 @@ impl ServerLoad {
 #[derive(Debug, Default)]
 pub struct ConnectionDistribution {
     counts: Mutex<BTreeMap<String, usize>>,
-    moved_at_us: AtomicU64,
 }
 
 impl ConnectionDistribution {
@@ -80,13 +83,27 @@ impl ConnectionDistribution {
     pub fn count(&self, address: &str) -> usize {
         self.counts.lock().get(address).copied().unwrap_or(0)
     }
+}
 
-    /// Claims the right to rebalance the pool. Succeeds for at most one thread per tick.
-    #[must_use]
-    pub fn may_move(&self, now_us: u64) -> bool {
-        let last = self.moved_at_us.load(Ordering::Relaxed);
-        let due = now_us >= last.saturating_add(micros(TICK));
-        due && self.moved_at_us.compare_exchange(last, now_us, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+/// The average loads of all threads.
+#[derive(Debug, Default)]
+pub struct SharedLoads {
+    by_thread: BTreeMap<usize, BTreeMap<String, f32>>,
+    moved_at: Option<Instant>,
+}
+
+impl SharedLoads {
+    pub fn of(&self, address: &str) -> f32 {
+        self.by_thread.values().filter_map(|loads| loads.get(address)).sum()
+    }
+
+    /// Claims the right to move one reader. Succeeds once in `MOVE_INTERVAL`.
+    pub fn may_move(&mut self, now: Instant) -> bool {
+        let is_due = self.moved_at.is_none_or(|at| now >= at + MOVE_INTERVAL);
+        if is_due {
+            self.moved_at = Some(now);
+        }
+        is_due
     }
 }
 
@@ -125,18 +142,36 @@ impl ServerLoads {
         loads.enumerate().min_by_key(|(at, load)| (load.rank(), Reverse(*at))).map(|(at, _)| at)
     }
 
+    /// Updates the averages, and publishes them as those of `thread`.
+    pub fn sample(&self, thread: usize, shared: &Mutex<SharedLoads>) {
+        let mut averages = BTreeMap::new();
+        for (address, load) in self.all.borrow().iter() {
+            let in_use = f32::from(u16::try_from(load.in_use.get()).unwrap_or(u16::MAX));
+            load.average.update(|average| average + (in_use - average) * SAMPLE_WEIGHT);
+            averages.insert(address.to_string(), load.average.get());
+        }
+        shared.lock().by_thread.insert(thread, averages);
+    }
+
+    /// Anticipates the effect of a reader's move on the averages, so that not too many follow it.
+    pub fn record_move(&self, from: &Rc<str>, to: &Rc<str>) {
+        self.of(from).average.update(|average| average - 1.0);
+        self.of(to).average.update(|average| average + 1.0);
+    }
+
     /// Forgets the servers that have no connections.
     pub fn remove_unused(&self) {
         self.all.borrow_mut().retain(|_, load| Rc::strong_count(load) > 1);
     }
 }
 
-/// The servers from which and to which a connection should move; `None` if the pool is balanced.
+/// The servers from which and to which a reader should move; `None` if the load is even enough. One busy reader
+/// makes a difference of 1 wherever it is.
 #[must_use]
-pub fn imbalance(candidates: &[Rc<str>], count: impl Fn(&Rc<str>) -> usize) -> Option<(&Rc<str>, &Rc<str>)> {
-    let most = candidates.iter().max_by_key(|a| count(a))?;
-    let least = candidates.iter().min_by_key(|a| count(a))?;
-    (count(most) >= count(least) + 2).then_some((most, least))
+pub fn imbalance(candidates: &[Rc<str>], load: impl Fn(&str) -> f32) -> Option<(&Rc<str>, &Rc<str>)> {
+    let most = candidates.iter().max_by(|a, b| load(a).total_cmp(&load(b)))?;
+    let least = candidates.iter().min_by(|a, b| load(a).total_cmp(&load(b)))?;
+    if load(most) > load(least) * 1.1 + 1.2 { Some((most, least)) } else { None }
 }
 
 #[cfg(test)]
@@ -172,35 +207,31 @@ mod tests {
     }
 
     #[test]
-    fn only_one_thread_may_rebalance_per_tick() {
-        let distribution = ConnectionDistribution::default();
-        distribution.change("a", 1);
-        distribution.change("a", 1);
-        distribution.change("b", 1);
-        distribution.change("b", -1);
-        distribution.change("b", -1);
-        assert_eq!((distribution.count("a"), distribution.count("b")), (2, 0));
-        let tick = micros(TICK);
-        assert!(
-            distribution.may_move(tick)
-                && !distribution.may_move(tick + 1)
-                && distribution.may_move(2 * tick)
-        );
+    fn threads_share_their_average_loads_and_the_right_to_move_a_reader() {
+        let (shared, address) = (Mutex::<SharedLoads>::default(), Rc::from("a"));
+        for thread in 0..2 {
+            let loads = ServerLoads::default();
+            let _busy = LoadGuard::of(&loads.of(&address));
+            (0..20).for_each(|_| loads.sample(thread, &shared));
+        }
+        let (mut shared, now) = (shared.lock(), Instant::now());
+        assert!((1.9..=2.0).contains(&shared.of("a")));
+        assert!(shared.may_move(now) && !shared.may_move(now) && shared.may_move(now + MOVE_INTERVAL));
     }
 
     #[test]
-    fn imbalance_requires_a_difference_of_two_connections() {
+    fn imbalance_requires_more_than_one_busy_reader() {
         let all = addresses(&["a", "b", "c"]);
-        let check = |counts: [usize; 3], expect: Option<(&str, &str)>| {
+        let check = |loads: [f32; 3], expect: Option<(&str, &str)>| {
             let of =
-                |address: &Rc<str>| counts[all.iter().position(|a| a == address).expect("the entry exists")];
+                |address: &str| loads[all.iter().position(|a| **a == *address).expect("the entry exists")];
             let found = imbalance(&all, of).map(|(from, to)| (from.to_string(), to.to_string()));
-            assert_eq!(found, expect.map(|(a, b)| (a.to_string(), b.to_string())), "{counts:?}");
+            assert_eq!(found, expect.map(|(a, b)| (a.to_string(), b.to_string())), "{loads:?}");
         };
-        check([0, 0, 0], None);
-        check([3, 2, 2], None);
-        check([5, 5, 0], Some(("b", "c")));
-        check([1, 0, 4], Some(("c", "b")));
-        assert_eq!(imbalance(&[], |_| 0), None);
+        check([0.0, 1.0, 0.0], None);
+        check([53.0, 50.0, 50.0], None);
+        check([5.0, 5.0, 0.0], Some(("b", "c")));
+        check([1.0, 0.0, 2.0], Some(("c", "b")));
+        assert_eq!(imbalance(&[], |_| 0.0), None);
     }
 }

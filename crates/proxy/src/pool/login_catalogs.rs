@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use route::reader::{self, Instance};
 use route::scheduler::Usage;
 use route::settings::{NO_ROLE, parse_bool};
 
@@ -10,7 +11,7 @@ use super::access::SessionFingerprint;
 /// Reads the login privileges, settings, connection usage and login triggers for the session's role and
 /// database; returns no row if the role was dropped.
 ///
-/// The session may still have the role, `search_path` and encoding of its last client. Only the last three
+/// The session may still have the role, `search_path` and encoding of its last client. Only the last four
 /// columns depend on those, and they are used only on new connections.
 pub(super) const CATALOGS: &str = "SELECT d.oid, r.rolcanlogin, d.datallowconn, \
     pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), \
@@ -26,6 +27,8 @@ pub(super) const CATALOGS: &str = "SELECT d.oid, r.rolcanlogin, d.datallowconn, 
     FROM pg_catalog.pg_event_trigger e \
     WHERE e.evtevent OPERATOR(pg_catalog.=) 'login' AND e.evtenabled OPERATOR(pg_catalog.<>) 'D'), \
     pg_catalog.date_part('epoch', pg_catalog.clock_timestamp() OPERATOR(pg_catalog.-) pg_catalog.pg_conf_load_time())::pg_catalog.numeric, \
+    pg_catalog.date_part('epoch', pg_catalog.pg_postmaster_start_time())::pg_catalog.numeric, \
+    pg_catalog.current_setting('tanist.fresh_reads', true), \
     pg_catalog.current_setting('tanist_proxy.resolve_autocommit', true), \
     pg_catalog.has_function_privilege('pg_catalog.pg_advisory_unlock_all()', 'EXECUTE'), \
     pg_catalog.current_setting('role') \
@@ -47,6 +50,8 @@ pub(super) struct LoginCatalogs {
     pub has_login_trigger: bool,
     /// The time since this backend read the configuration files.
     pub since_reload: Duration,
+    pub instance: Instance,
+    pub fresh_reads: Option<bool>,
     pub resolve_autocommit: Option<bool>,
     pub may_unlock_all: bool,
     pub current_role: Option<String>,
@@ -58,7 +63,8 @@ impl LoginCatalogs {
         let columns: Vec<&str> =
             rows.first()?.iter().map(|value| value.as_deref().unwrap_or_default()).collect();
         let (&[database, can_log_in, allows, may_connect, role, name], rest) = columns.split_first_chunk()?;
-        let &[settings, usage, triggers, reload_s, resolves, unlocks, current_role] = rest.first_chunk()?;
+        let &[settings, usage, triggers, reload_s, started, fresh, resolves, unlocks, current_role] =
+            rest.first_chunk()?;
         Some(Self {
             fingerprint: SessionFingerprint {
                 database: database.parse().ok(),
@@ -74,6 +80,8 @@ impl LoginCatalogs {
             has_login_trigger: !triggers.is_empty(),
             since_reload: Duration::try_from_secs_f64(reload_s.parse().unwrap_or_default())
                 .unwrap_or_default(),
+            instance: Instance(started.parse().map_or(0, f64::to_bits)),
+            fresh_reads: reader::fresh_reads(fresh),
             resolve_autocommit: parse_bool(resolves),
             may_unlock_all: unlocks == "t",
             current_role: if current_role == NO_ROLE { None } else { Some(current_role.to_string()) },

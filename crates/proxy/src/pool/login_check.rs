@@ -154,6 +154,8 @@ impl Pool {
         if let Some(catalogs) = &catalogs {
             server.backend.has_login_trigger = catalogs.has_login_trigger;
             server.backend.default_resolve_autocommit = catalogs.resolve_autocommit;
+            server.backend.instance = catalogs.instance;
+            self.share.set_fresh_reads(catalogs.fresh_reads);
             server.backend.may_release_all = catalogs.may_unlock_all;
             server.backend.default_role.clone_from(&catalogs.current_role);
             server.usage_percent = catalogs.usage_percent;
@@ -221,8 +223,7 @@ impl Pool {
         address: &str,
         catalogs: Option<LoginCatalogs>,
     ) -> bool {
-        let is_routed =
-            ctx.routing.borrow().candidates(self.route_request.get()).iter().any(|one| **one == *address);
+        let is_routed = ctx.routing.borrow().admits(self.route_request.get(), &Rc::from(address));
         if is_routed && let Some(catalogs) = &catalogs {
             self.observe(ctx, address, Scope::User, catalogs.role_usage);
             self.observe(ctx, address, Scope::Database, catalogs.database_usage);

@@ -38,7 +38,9 @@ pub async fn open(
         ));
     }
     let ready = async {
-        if ctx.config.cluster.is_some() && pool.key.target == Target::Primary {
+        let is_primary =
+            pool.key.target == Target::Primary || ctx.routing.borrow().primary.as_ref() == Some(&address);
+        if ctx.config.cluster.is_some() && is_primary {
             server = verify_primary(server).await?;
         }
         connect_query::run(&ctx.config, &pool.key.database, &mut server).await?;

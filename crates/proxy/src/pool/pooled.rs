@@ -35,8 +35,6 @@ pub struct PooledServer {
     pub in_use: Option<LoadGuard>,
     /// The server was the primary when the connection was last assigned.
     pub was_primary: bool,
-    /// The last known replay position of the server; 0 if it was never queried.
-    pub replayed: u64,
     /// How much of its strictest connection limit the server had used after this login; 0 if unknown.
     pub usage_percent: i64,
     /// Counts the connection toward its pool's size.
@@ -60,7 +58,6 @@ impl PooledServer {
             begin_sent: None,
             in_use: None,
             was_primary: false,
-            replayed: 0,
             usage_percent: 0,
             conn,
             info,

@@ -21,9 +21,7 @@ pub(super) const NO_SERVER: &str = "";
 impl Pool {
     /// Takes a slot for a connection to `server`, for the first client that no login is under way for.
     pub(super) fn take_permit(&self, ctx: &PoolContext, server: &str) -> Option<PoolPermit> {
-        let waiters = self.waiters.borrow();
-        let unserved = waiters.iter().filter(|waiter| !waiter.is_abandoned.get()).nth(self.opening.get());
-        self.take_permit_for(ctx, server, unserved.map(|waiter| (&self.ticket, waiter.since)))
+        self.take_permit_for(ctx, server, self.first_unserved().map(|waiter| (&self.ticket, waiter.since)))
     }
 
     /// Takes a slot for a warm connection.

@@ -3,8 +3,9 @@
 //! A released connection stays on its thread unless a client on another thread has waited `FAIR_WITHIN`
 //! longer. The pool thus behaves almost like one queue, without moving connections back and forth.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cluster::Time;
@@ -12,6 +13,7 @@ use os::sync::Mutex;
 use route::login::LostConnections;
 
 use super::access::AccessCache;
+use super::exports::Exports;
 use super::load::ConnectionDistribution;
 use super::parameter_cache::ParameterCache;
 use super::shared_scheduler::Grant;
@@ -22,6 +24,8 @@ use crate::server::credential::{PoolCredential, now};
 pub const FAIR_WITHIN: Duration = Duration::from_millis(5);
 
 const NO_WAITER: u64 = 0;
+const ANY_SERVER: u64 = 0;
+const UNSET: i8 = -1;
 
 #[derive(Debug)]
 pub struct SharedPool {
@@ -32,6 +36,9 @@ pub struct SharedPool {
     pub(crate) credential: Mutex<PoolCredential>,
     pub(crate) terminations: Terminations,
     pub distribution: ConnectionDistribution,
+    pub(crate) exports: Exports,
+    /// The value of `tanist.fresh_reads` that `ALTER ROLE` or `ALTER DATABASE` sets.
+    fresh_reads: AtomicI8,
     /// How many more inserts may reserve their connection before any client has asked for a value.
     pub(super) trial_reservations: AtomicUsize,
     /// A client has called `lastval` or `currval` after its transaction.
@@ -51,6 +58,8 @@ pub struct SharedPool {
 struct ThreadState {
     /// When the oldest waiter arrived, in microseconds since startup, or `NO_WAITER`.
     since: AtomicU64,
+    /// The hash of the server that the oldest waiter needs, or `ANY_SERVER`.
+    server: AtomicU64,
     idle: AtomicUsize,
     pinned: AtomicUsize,
 }
@@ -106,6 +115,8 @@ impl SharedPool {
             credential: Mutex::default(),
             terminations: Terminations::default(),
             distribution: ConnectionDistribution::default(),
+            exports: Exports::default(),
+            fresh_reads: AtomicI8::new(UNSET),
             trial_reservations: AtomicUsize::new(size.min(50) * 2),
             reads_last_values: AtomicBool::new(false),
             size: AtomicUsize::new(size.max(1)),
@@ -120,6 +131,18 @@ impl SharedPool {
     #[must_use]
     pub fn size(&self) -> usize {
         self.size.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub fn fresh_reads(&self) -> Option<bool> {
+        match self.fresh_reads.load(Ordering::Relaxed) {
+            UNSET => None,
+            value => Some(value != 0),
+        }
+    }
+
+    pub fn set_fresh_reads(&self, value: Option<bool>) {
+        self.fresh_reads.store(value.map_or(UNSET, i8::from), Ordering::Relaxed);
     }
 
     /// The size, plus the connections that do not count toward it because they are pinned.
@@ -189,6 +212,11 @@ impl SharedPool {
         }
     }
 
+    /// Publishes which server the oldest waiter of `thread` needs.
+    pub fn wants(&self, thread: usize, server: Option<&str>) {
+        self.threads[thread].server.store(server.map_or(ANY_SERVER, hash), Ordering::Relaxed);
+    }
+
     /// Publishes the number of idle connections of `thread`.
     pub fn set_idle_count(&self, thread: usize, count: usize) {
         self.threads[thread].idle.store(count, Ordering::Relaxed);
@@ -215,14 +243,24 @@ impl SharedPool {
     }
 
     /// Chooses another thread to receive a released connection, and claims its waiting client so that the
-    /// client is served only once. `own` gives the arrival time of this thread's oldest waiting client.
+    /// client is served only once. `own` gives the arrival time of this thread's oldest waiting client. A free slot
+    /// has no `server`.
     #[must_use]
-    pub fn next_elsewhere(&self, here: usize, own: impl FnOnce() -> Option<u64>) -> Option<usize> {
+    pub fn next_elsewhere(
+        &self,
+        here: usize,
+        server: Option<&str>,
+        own: impl FnOnce() -> Option<u64>,
+    ) -> Option<usize> {
         if !self.is_asked() {
             return None;
         }
         let fair = u64::try_from(FAIR_WITHIN.as_micros()).unwrap_or(u64::MAX);
         let others = self.threads.iter().enumerate().filter(|(thread, _)| *thread != here);
+        let others = others.filter(|(_, state)| {
+            let wanted = state.server.load(Ordering::Relaxed);
+            wanted == ANY_SERVER || server.is_none_or(|server| hash(server) == wanted)
+        });
         let others = others.map(|(thread, state)| (state.since.load(Ordering::Relaxed), thread));
         let (since, thread) = others.filter(|(since, _)| *since != NO_WAITER).min()?;
         if own().is_some_and(|own| since.saturating_add(fair) >= own) {
@@ -233,6 +271,10 @@ impl SharedPool {
         self.asking.fetch_sub(1, Ordering::Relaxed);
         Some(thread)
     }
+}
+
+fn hash(address: &str) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(address)
 }
 
 #[cfg(test)]
@@ -252,15 +294,15 @@ mod tests {
     #[test]
     fn thread_with_the_oldest_waiter_is_served_first() {
         let share = SharedPool::new(1, 3);
-        assert_eq!(share.next_elsewhere(0, || None), None);
+        assert_eq!(share.next_elsewhere(0, None, || None), None);
         share.waits(1, Some(20_000));
         share.waits(2, Some(10_000));
         // The local waiter arrived within `FAIR_WITHIN` of the oldest.
-        assert_eq!(share.next_elsewhere(0, || Some(14_000)), None);
-        assert_eq!(share.next_elsewhere(0, || Some(15_001)), Some(2));
+        assert_eq!(share.next_elsewhere(0, None, || Some(14_000)), None);
+        assert_eq!(share.next_elsewhere(0, None, || Some(15_001)), Some(2));
         // Thread 2 has been claimed, and thread 0 has no waiter.
-        assert_eq!(share.next_elsewhere(0, || None), Some(1));
-        assert_eq!(share.next_elsewhere(0, || None), None);
+        assert_eq!(share.next_elsewhere(0, None, || None), Some(1));
+        assert_eq!(share.next_elsewhere(0, None, || None), None);
     }
 
     #[test]
@@ -269,7 +311,16 @@ mod tests {
         share.waits(1, Some(7));
         share.waits(1, Some(9));
         share.waits(1, None);
-        assert_eq!(share.next_elsewhere(0, || None), None);
+        assert_eq!(share.next_elsewhere(0, None, || None), None);
+    }
+
+    #[test]
+    fn connection_goes_only_to_a_thread_that_can_use_its_server() {
+        let share = SharedPool::new(1, 2);
+        share.wants(1, Some("a"));
+        share.waits(1, Some(7));
+        assert_eq!(share.next_elsewhere(0, Some("b"), || None), None);
+        assert_eq!(share.next_elsewhere(0, Some("a"), || None), Some(1));
     }
 
     #[test]

@@ -112,10 +112,17 @@ impl Ticket {
             self.shared.change(|scheduler| scheduler.withdraw(self.queue));
         }
     }
+
+    /// Gives up the place, if it has one.
+    pub(super) fn withdraw(&self) {
+        if self.waits_at.take().is_some() {
+            self.shared.change(|scheduler| scheduler.withdraw(self.queue));
+        }
+    }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.renew(|| {});
+        self.withdraw();
     }
 }

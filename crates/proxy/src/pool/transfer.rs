@@ -12,6 +12,7 @@ use super::Pool;
 use super::context::PoolContext;
 use super::pooled::{PoolSlot, PooledServer};
 use super::shared::PoolPermit;
+use crate::config::target::Target;
 use crate::net::buffered::BufferedSocket;
 use crate::net::stream::DetachedStream;
 use crate::server::ServerConnection;
@@ -25,7 +26,6 @@ pub struct ConnectionTransfer {
     key: (u32, Vec<u8>),
     opened: Instant,
     role: Option<ConnectionRole>,
-    replayed: u64,
     slot: PoolPermit,
 }
 
@@ -41,16 +41,7 @@ impl PooledServer {
         let ServerConnection { socket, mut backend, key, opened, role, .. } = self.conn;
         let socket = DetachedStream::of(socket.into_stream())?;
         backend.moved();
-        Some(ConnectionTransfer {
-            socket,
-            backend,
-            address,
-            key,
-            opened,
-            role,
-            replayed: self.replayed,
-            slot,
-        })
+        Some(ConnectionTransfer { socket, backend, address, key, opened, role, slot })
     }
 }
 
@@ -62,7 +53,6 @@ impl ConnectionTransfer {
         let conn = ServerConnection::new(socket, self.backend, address, self.key, self.opened);
         let mut server = PooledServer::new(ctx, conn, slot);
         server.role = self.role;
-        server.replayed = self.replayed;
         Ok(server)
     }
 }
@@ -88,19 +78,22 @@ impl Pool {
     /// Gives idle connections to threads with waiters. If thread `requester` gets none, it is told to open one.
     fn lend(self: &Rc<Self>, ctx: &Rc<PoolContext>, requester: usize) {
         let mut served = false;
-        while !self.has_waiters() {
-            let Some(server) = self.idle.pop() else { break };
-            match self.share.next_elsewhere(ctx.index, || None) {
+        // This thread's own waiters, if any, need other servers.
+        let may_lend = !self.has_waiters() || self.key.target != Target::Primary;
+        let mut kept = Vec::new();
+        while may_lend
+            && self.share.is_asked()
+            && let Some(server) = self.idle.pop()
+        {
+            match self.share.next_elsewhere(ctx.index, Some(&server.address), || None) {
                 Some(thread) => {
                     self.hand_over(ctx, server, thread);
                     served |= thread == requester;
                 }
-                None => {
-                    self.rest(server);
-                    break;
-                }
+                None => kept.push(server),
             }
         }
+        kept.into_iter().rev().for_each(|server| self.rest(server));
         if !served {
             let key = self.key.clone();
             ctx.threads.post(requester, move |ctx| ctx.pool(&key).serve(false));
@@ -112,6 +105,9 @@ impl Pool {
     pub(crate) fn publish_waiters(&self, ctx: &Rc<PoolContext>, borrows: bool) {
         // Pools that share a limit need the wait time even with a single thread.
         let served = !self.paused.get() && !ctx.routing.borrow().holds(self.route_request.get());
+        if self.key.target != Target::Primary {
+            self.share.wants(ctx.index, self.server_to_publish(ctx).as_deref());
+        }
         self.share.waits(ctx.index, self.oldest(ctx).filter(|_| served));
         if borrows && ctx.threads.count() > 1 {
             let (key, here) = (self.key.clone(), ctx.index);

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::global::GlobalPools;
+use super::load::{LoadGuard, ServerLoads};
 use super::pooled::PooledServer;
 use crate::base::control::{ClientControl, ClientSignal};
 use crate::server::ConnectError;
@@ -21,6 +22,8 @@ pub struct Waiter {
     /// Counts the client's buffered request toward `hold.bytes_max`.
     pub(crate) held: RefCell<Option<HeldBytes>>,
     pub(crate) control: Rc<ClientControl>,
+    /// The server that a reader needs. The waiter counts toward its load.
+    pub(super) server: Option<(Rc<str>, LoadGuard)>,
 }
 
 /// Leaves the queue when it is dropped.
@@ -70,7 +73,14 @@ impl Drop for HeldBytes {
 impl Waiter {
     #[must_use]
     pub fn new(control: &Rc<ClientControl>) -> Rc<Self> {
+        Self::at(control, None)
+    }
+
+    /// A waiter for a connection to one server.
+    #[must_use]
+    pub fn at(control: &Rc<ClientControl>, server: Option<(&Rc<str>, &ServerLoads)>) -> Rc<Self> {
         Rc::new(Self {
+            server: server.map(|(address, loads)| (address.clone(), LoadGuard::of(&loads.of(address)))),
             result: RefCell::new(None),
             is_abandoned: Cell::new(false),
             since: Instant::now(),

@@ -15,6 +15,9 @@ use crate::pool::context::WarmCounts;
 use crate::topology::reachability::{self, PROBE_INTERVAL, PROBE_TIMEOUT};
 use crate::topology::routing::{DatabaseLocation, ReadPolicy, RouteRequest, Routing};
 
+/// The longest grace period.
+const REMOVED_FOR: Duration = Duration::from_secs(30);
+
 impl Reactor {
     /// The current merged routes; `None` without a cluster.
     #[must_use]
@@ -32,7 +35,22 @@ impl Reactor {
         self.staleness.borrow_mut().note(&merged.members, now);
         let (cut_off, staleness) = (self.reachability.cut_off(), self.staleness.borrow().clone());
         let policy = ReadPolicy { cut_off, staleness, ..ReadPolicy::of(&self.config) };
-        self.set_routing(Routing::of(merged, &policy, now));
+        let mut routing = Routing::of(merged, &policy, now);
+        if self.config.rds.is_none() {
+            self.keep_removed_standbys(merged, &mut routing, now);
+        }
+        self.set_routing(routing);
+    }
+
+    /// Lets reads finish on a standby that has left the cluster. Its agent stops it after the grace period.
+    fn keep_removed_standbys(&self, merged: &MergedRoutes, routing: &mut Routing, now: Instant) {
+        let is_member = |address: &Rc<str>| merged.members.iter().any(|m| m.postgres == **address);
+        let mut removed = self.removed.borrow_mut();
+        for address in self.pooler.routing.borrow().drainable.iter().filter(|address| !is_member(address)) {
+            removed.entry(address.clone()).or_insert(now);
+        }
+        removed.retain(|address, since| !is_member(address) && now < *since + REMOVED_FOR);
+        routing.drainable.extend(removed.keys().cloned());
     }
 
     /// Installs a routing table, and notifies pools and clients if it has changed.
@@ -70,7 +88,9 @@ impl Reactor {
             // is the only way to stop it from acknowledging commits.
             let primary_changed =
                 old.primary != new.primary && (new.primary.is_some() || self.config.rds.is_some());
-            (primary_changed || !old.drainable.is_subset(&new.drainable), new.holding)
+            let has_lost_server =
+                !old.drainable.is_subset(&new.drainable) || !new.stuck.is_subset(&old.stuck);
+            (primary_changed || has_lost_server, new.holding)
         };
         if !holds {
             self.frontend.report_drained(false);

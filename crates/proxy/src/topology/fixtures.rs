@@ -15,5 +15,6 @@ pub fn member(name: &str, role: RouteRole, zone: &str, lag: u64) -> RouteMember 
         lag_bytes: None,
         maintenance: false,
         unreachable: false,
+        obstacles: Default::default(),
     }
 }

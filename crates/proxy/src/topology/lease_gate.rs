@@ -6,17 +6,23 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Instant;
 
 use peers::clock;
 use route::lease::Lease;
 
+use super::leases::Leases;
 use crate::base::control::{ClientControl, ClientSignal};
 use crate::base::stats::count;
 
 #[derive(Debug, Default)]
 pub struct LeaseGate {
     lease: Cell<Lease>,
+    /// `None` if nothing grants leases, as outside a cluster and on RDS.
+    source: Option<Arc<Leases>>,
+    /// The tick of the last fresh read.
+    fresh_read_at: Cell<Option<Instant>>,
     /// The clients that wait for a lease, by ID.
     waiting: RefCell<BTreeMap<u32, Rc<ClientControl>>>,
     /// The total number of statements that have had to wait.
@@ -24,6 +30,20 @@ pub struct LeaseGate {
 }
 
 impl LeaseGate {
+    #[must_use]
+    pub fn new(source: Option<Arc<Leases>>) -> Self {
+        Self { source, ..Self::default() }
+    }
+
+    /// Whether a fresh read may rely on the primary of `term`. Also keeps the lease renewed.
+    pub fn covers_fresh_read(&self, term: u64, tick: Instant) -> bool {
+        let Some(source) = &self.source else { return true };
+        if self.fresh_read_at.replace(Some(tick)) != Some(tick) {
+            source.note_fresh_read();
+        }
+        self.covers(term)
+    }
+
     /// Whether the proxy currently holds a valid read lease for the given term.
     #[must_use]
     pub fn covers(&self, term: u64) -> bool {

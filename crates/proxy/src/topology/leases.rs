@@ -1,4 +1,6 @@
-//! The proxy's read lease, shared by all threads. It is requested only while a database uses strict reads.
+//! The proxy's read lease, shared by all threads. It is requested only while strict or fresh reads are in use.
+
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use os::sync::Mutex;
@@ -6,17 +8,32 @@ use peers::clock;
 use route::lease::{Lease, LeaseGrant, LeaseHolder};
 use tokio::sync::watch;
 
+/// How long after the last fresh read the lease is still renewed.
+const KEPT_FOR: Duration = Duration::from_secs(600);
+
 #[derive(Debug, Default)]
 pub struct Leases {
     holder: Mutex<LeaseHolder>,
     held: watch::Sender<Lease>,
     wanted: watch::Sender<bool>,
+    fresh_read_at: Mutex<Option<Instant>>,
 }
 
 impl Leases {
     /// Starts or stops requesting leases from the primary's agent.
-    pub fn want(&self, wanted: bool) {
+    pub fn update(&self, has_strict_reads: bool) {
+        let fresh_read_at = self.fresh_read_at.lock();
+        let wanted = has_strict_reads || fresh_read_at.is_some_and(|at| at.elapsed() < KEPT_FOR);
         self.wanted.send_if_modified(|was| std::mem::replace(was, wanted) != wanted);
+    }
+
+    pub fn note_fresh_read(&self) {
+        *self.fresh_read_at.lock() = Some(Instant::now());
+        self.update(true);
+    }
+
+    pub fn is_wanted(&self) -> bool {
+        *self.wanted.borrow()
     }
 
     pub(crate) fn wanted(&self) -> watch::Receiver<bool> {

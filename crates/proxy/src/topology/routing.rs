@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Instant;
 
-use api::routes::{Handover, RouteMember, RouteRole, TermOpening};
+use api::routes::{Handover, ReadObstacles, RouteMember, RouteRole, TermOpening};
 use cluster::state::Phase;
 use route::cut_off::Contact;
 use route::merge::MergedRoutes;
@@ -17,6 +17,9 @@ use crate::config::Config;
 use crate::config::settings::FixedServer;
 use crate::config::target::Target;
 use route::readable::Staleness;
+
+/// A standby with more lag cannot take over the readers of a switchover's target in time.
+const SUBSTITUTE_LAG_MS_MAX: u64 = 1_000;
 
 /// A pool's requirements for its servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,8 +81,10 @@ pub struct Routing {
     pub handover: Option<Handover>,
     /// The read candidates for each configured lag limit.
     pub readers: BTreeMap<u64, ReadCandidates>,
-    /// The standbys that stream from the primary.
+    /// The standbys that stream from the primary and serve reads.
     pub standbys: Vec<Rc<str>>,
+    /// All standbys that stream from the primary.
+    pub followers: BTreeSet<Rc<str>>,
     /// The servers that could become the primary, to which warm connections stay open. They need not be
     /// streaming, since none is during a failover.
     pub successors: BTreeSet<Rc<str>>,
@@ -87,6 +92,8 @@ pub struct Routing {
     pub elected: Option<Rc<str>>,
     /// The servers on which running reads are allowed to finish, including servers that get no new work.
     pub drainable: BTreeSet<Rc<str>>,
+    /// The backends that wait behind a query that blocks replay, by server and process ID.
+    pub stuck: BTreeSet<(Rc<str>, u32)>,
     /// The server of each `[[database]]` entry that has its own, in the order of the configuration.
     pub own: Vec<Option<Rc<str>>>,
     /// The recent terms, for resolving in-doubt commits.
@@ -126,7 +133,6 @@ impl Routing {
     /// Builds the table from the agents' routes.
     #[must_use]
     pub fn of(merged: &MergedRoutes, policy: &ReadPolicy<'_>, now: Instant) -> Routing {
-        let leader = merged.leader.as_ref().map(|l| (&l.name, Rc::<str>::from(l.postgres.as_str())));
         let reached: Vec<(&RouteMember, Rc<str>)> = merged
             .members
             .iter()
@@ -135,18 +141,12 @@ impl Routing {
             .filter(|(_, address)| !policy.cut_off.contains(address))
             .collect();
         let standby = |m: &RouteMember| m.role == RouteRole::Standby;
-        let mut readable = Vec::new();
-        for (m, address) in &reached {
-            let is_primary = leader.as_ref().is_some_and(|(name, _)| **name == m.name);
-            let lag = if is_primary { Some(0) } else { policy.staleness.lag_ms(m, now) };
-            let Some(lag_ms) = lag else { continue };
-            readable.push(ReadableServer { address: address.clone(), lag_ms, zone: &m.zone, is_primary });
-        }
+        let readable = readable(merged, &reached, policy, now);
         // A promoted standby may finish the reads that it started.
         let drainable = |m: &RouteMember| standby(m) || m.role == RouteRole::Leader;
         Routing {
             term: merged.term,
-            primary: leader.map(|(_, address)| address),
+            primary: merged.leader.as_ref().map(|leader| Rc::from(leader.postgres.as_str())),
             holding: merged.handing_over,
             is_unknown: merged.leader.is_none() && merged.contact == Contact::NoAgent,
             handover: merged.handover.clone(),
@@ -156,6 +156,7 @@ impl Routing {
                 .filter(|(m, _)| m.streaming && m.is_serving_standby())
                 .map(|(_, a)| a.clone())
                 .collect(),
+            followers: reached.iter().filter(|(m, _)| m.streaming).map(|(_, a)| a.clone()).collect(),
             successors: reached
                 .iter()
                 .filter(|(m, _)| drainable(m) && !m.maintenance)
@@ -168,6 +169,10 @@ impl Routing {
                 })
                 .map(|(_, a)| a.clone()),
             drainable: reached.iter().filter(|(m, _)| drainable(m)).map(|(_, a)| a.clone()).collect(),
+            stuck: reached
+                .iter()
+                .flat_map(|(m, address)| m.obstacles.waiting.iter().map(|pid| (address.clone(), *pid)))
+                .collect(),
             own: Vec::new(),
             openings: merged.openings.clone(),
         }
@@ -295,6 +300,38 @@ impl Routing {
 #[must_use]
 pub fn is_same(a: &Rc<str>, b: &Rc<str>) -> bool {
     Rc::ptr_eq(a, b) || a == b
+}
+
+/// The servers that could serve reads, whatever their lag.
+fn readable<'a>(
+    merged: &MergedRoutes,
+    reached: &[(&'a RouteMember, Rc<str>)],
+    policy: &ReadPolicy<'_>,
+    now: Instant,
+) -> Vec<ReadableServer<'a>> {
+    let mut all = Vec::new();
+    let mut blocked = Vec::new();
+    for (m, address) in reached {
+        let is_primary = merged.leader.as_ref().is_some_and(|leader| leader.name == m.name);
+        let unblocked = RouteMember { obstacles: ReadObstacles::default(), ..(*m).clone() };
+        let lag = if is_primary { Some(0) } else { policy.staleness.lag_ms(&unblocked, now) };
+        let Some(lag_ms) = lag.filter(|_| !m.obstacles.is_draining) else { continue };
+        let list = if m.obstacles.is_replay_blocked { &mut blocked } else { &mut all };
+        list.push(ReadableServer { address: address.clone(), lag_ms, zone: &m.zone, is_primary });
+    }
+    // Readers leave the target of a switchover while its position is still one that another standby can reach.
+    if let Some(handover) = &merged.handover {
+        let is_target =
+            |server: &ReadableServer<'_>| !server.is_primary && *server.address == *handover.target;
+        if all
+            .iter()
+            .any(|other| !other.is_primary && !is_target(other) && other.lag_ms < SUBSTITUTE_LAG_MS_MAX)
+        {
+            all.retain(|server| !is_target(server));
+        }
+    }
+    // A standby whose replay is blocked is still better than no server.
+    if all.is_empty() { blocked } else { all }
 }
 
 fn readers(

@@ -180,6 +180,7 @@ fn start_agent(dir: &Path, postgres_port: u16) -> (Runtime, String) {
             lag_bytes: None,
             maintenance: false,
             unreachable: false,
+            obstacles: Default::default(),
         }],
         openings: vec![TermOpening { term: 1, timeline: 1, next_xid: Some(3), survives: true }],
         lossy_term: None,

@@ -107,6 +107,7 @@ impl MockAgents {
             lag_bytes: None,
             maintenance: false,
             unreachable: false,
+            obstacles: Default::default(),
         };
         let speakers = self.agents.iter().filter(|a| who.contains(&a.name));
         let all = speakers.map(|agent| {

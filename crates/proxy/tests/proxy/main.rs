@@ -11,6 +11,7 @@ mod console;
 mod fairness;
 mod follow;
 mod forced;
+mod freshness;
 mod functions;
 mod harness;
 mod heartbeats;

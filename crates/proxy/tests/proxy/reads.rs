@@ -12,7 +12,7 @@ use crate::harness::{
 };
 
 /// Connects with the startup parameter `options`.
-async fn connect_with_options(
+pub async fn connect_with_options(
     port: u16,
     database: &str,
     options: &str,
@@ -148,48 +148,45 @@ fn read_routing_follows_lag_zone_and_maintenance() {
 }
 
 #[test]
-fn connections_are_rebalanced_to_a_recovered_standby() {
+fn busy_readers_spread_to_a_recovered_standby() {
     run_test(async {
         let gone = |routes: &mut api::routes::Routes| member(routes, "n3").streaming = false;
         let mut cluster = TestCluster::open("pool.size = 4\n", gone).await;
         let mut readers = Vec::new();
         for _ in 0..4 {
             let reader = cluster.client(cluster.read).await;
-            reader.batch_execute("BEGIN").await.unwrap();
             assert_eq!(cluster.at(&reader).await, 1);
             readers.push(reader);
         }
         cluster.announce_leader(4, 0, |_| {});
-        for reader in &readers {
-            reader.batch_execute("COMMIT").await.unwrap();
+        let (begun, port) = (Instant::now(), i32::from(cluster.servers[2].port));
+        loop {
+            let read = async |at: usize| {
+                let row =
+                    readers[at].query_one("SELECT inet_server_port() FROM pg_sleep(0.1)", &[]).await.unwrap();
+                usize::from(row.get::<_, i32>(0) == port)
+            };
+            let moved: [usize; 4] = tokio::join!(read(0), read(1), read(2), read(3)).into();
+            if moved.iter().sum::<usize>() == 2 {
+                break;
+            }
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "{moved:?}");
         }
-        let console = cluster.console().await;
-        let at = |t: &Table, n: usize| {
-            let port = Some(cluster.servers[n].port.to_string());
-            let is = |r: &&Vec<Option<String>>| r.contains(&port) && r.contains(&Some("read".to_string()));
-            t.rows.iter().filter(is).count()
-        };
-        wait_until(&console, "show servers", |t| at(t, 2) >= 1 && at(t, 1) <= at(t, 2) + 1).await;
     });
 }
 
 #[test]
-fn reads_go_to_the_least_busy_standby() {
+fn new_reader_gets_the_least_busy_standby_and_stays_there() {
     run_test(async {
         let cluster = TestCluster::open("threads = 1\n", |_| {}).await;
         let (one, two) = (cluster.client(cluster.read).await, cluster.client(cluster.read).await);
         one.batch_execute("BEGIN").await.unwrap();
         let busy = cluster.at(&one).await;
-        for _ in 0..6 {
-            assert_eq!(cluster.at(&two).await, 3 - busy);
-        }
-        // Both standbys now have an idle connection, so they take turns.
+        assert_eq!(cluster.at(&two).await, 3 - busy);
         one.batch_execute("COMMIT").await.unwrap();
-        let mut turns = Vec::new();
-        for _ in 0..3 {
-            turns.push(table(&two, "SELECT current_setting('port')").await.rows);
+        for _ in 0..6 {
+            assert_eq!([cluster.at(&two).await, cluster.at(&one).await], [3 - busy, busy]);
         }
-        assert!(turns[0] != turns[1] && turns[1] != turns[2], "{turns:?}");
     });
 }
 

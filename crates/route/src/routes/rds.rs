@@ -5,7 +5,7 @@ use alloc::string::String;
 use cluster::rds::Observers;
 use cluster::state::Phase;
 
-use super::{RouteMember, RouteRole, Routes};
+use super::{ReadObstacles, RouteMember, RouteRole, Routes};
 
 /// Adds the RDS instances to `routes`, which so far lists only the observers.
 pub(crate) fn complete(routes: &mut Routes, observers: &Observers<'_>) {
@@ -33,6 +33,7 @@ pub(crate) fn complete(routes: &mut Routes, observers: &Observers<'_>) {
             lag_bytes: end.zip(follows).map(|(end, answer)| end.bytes_past(answer.lsn)),
             maintenance: false,
             unreachable: answer.is_none(),
+            obstacles: ReadObstacles::default(),
         });
     }
 }

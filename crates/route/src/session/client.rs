@@ -99,6 +99,14 @@ impl Session {
         plain && self.refusal.is_empty() && asks && header.body(buf).is_some()
     }
 
+    /// Whether `buf` begins with a message that a server may have to answer.
+    #[must_use]
+    pub fn needs_server(&self, buf: &[u8]) -> bool {
+        let is_answered_here =
+            self.pipeline.is_skipping() || self.aborted.is_some() || !self.refusal.is_empty();
+        !is_answered_here && buf.first().is_some_and(|tag| *tag != front::TERMINATE)
+    }
+
     #[cold]
     pub(super) fn protocol_error(&mut self, at: usize, why: &str, out: &mut SendPlans) -> ReadProgress {
         out.to_client.make(|to| Diagnostic::fatal("08P01", why).put(to));

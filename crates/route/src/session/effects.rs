@@ -20,6 +20,13 @@ impl Session {
         self.administration.take()
     }
 
+    /// Whether other sessions may be about to import a snapshot of the current transaction.
+    #[inline]
+    #[must_use]
+    pub fn exports_snapshot(&self) -> bool {
+        self.effects.exports_snapshot() && !self.is_idle()
+    }
+
     /// Tracks the state that functions create, with the help of this cache.
     pub fn track_functions(&mut self, cache: Rc<RefCell<FunctionCache>>) {
         self.functions = FunctionTracker::new(cache);

@@ -179,6 +179,21 @@ impl Session {
         LossAction::Continue
     }
 
+    /// Whether the client would not notice the loss of its standby, because its requests would run again elsewhere.
+    #[must_use]
+    pub fn can_repeat_read(&self) -> bool {
+        let requests = self.requests();
+        let is_unanswered = !self.pipeline.is_answered() && !self.from_server.is_partly_forwarded();
+        let is_portable = self.options.survives_failover && self.pins.is_empty() && !self.settings.is_stale();
+        let is_harmless = |first: &PendingRequest| {
+            matches!(self.request_status(*first, &requests, None), RequestStatus::RolledBack)
+        };
+        is_unanswered
+            && is_portable
+            && requests.first().is_some_and(is_harmless)
+            && self.may_retry(&requests, false)
+    }
+
     /// Whether the request for the client's first advisory lock can be retried: it must be in the retry
     /// buffer, and must not be able to commit partially.
     pub(super) fn can_repeat_lock_request(&self) -> bool {

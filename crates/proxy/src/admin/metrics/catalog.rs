@@ -71,9 +71,13 @@ metrics! {
     HELD_BYTES = "held_bytes" []
         "Total size of the statements waiting for a server connection.";
     LEASE_VALID = "lease_valid" []
-        "1 while the proxy holds a valid read lease. Only with strict reads.";
+        "1 while the proxy holds a valid read lease. Only with strict or fresh reads.";
     LEASE_WAITS_TOTAL = "lease_waits_total" []
-        "Statements that waited for a read lease. Only with strict reads.";
+        "Statements that waited for a read lease. Only with strict or fresh reads.";
+    FRESH_READS_TOTAL = "fresh_reads_total" [server, reason]
+        "Transactions with fresh reads, by server: standby or primary. The reason for the primary is lag, no_standby, no_position or session_mode.";
+    POSITION_QUERIES_TOTAL = "position_queries_total" []
+        "Queries for a server's WAL position. Readers that wait at the same time share them.";
     BUSY_CLIENTS = "busy_clients" []
         "Number of clients with an open transaction on the primary.";
     CLIENTS = "clients" [database, user, target]

@@ -18,6 +18,8 @@ pub struct Effects {
     unread: bool,
     /// A statement was sent that may begin a transaction block or wait for COPY data.
     may_stay_open: bool,
+    /// A statement was sent that exports the transaction's snapshot.
+    exports_snapshot: bool,
 }
 
 impl Effects {
@@ -43,9 +45,14 @@ impl Effects {
 
     pub fn note_traits(&mut self, traits: &StatementTraits) {
         self.changes_input |= traits.block;
+        self.exports_snapshot |= traits.exports_snapshot;
         self.may_stay_open |= traits.is_multi_statement
             || traits.chains
             || matches!(traits.verb, StatementKind::Begin | StatementKind::Copy);
+    }
+
+    pub fn exports_snapshot(&self) -> bool {
+        self.exports_snapshot
     }
 
     pub fn may_stay_open(&self) -> bool {

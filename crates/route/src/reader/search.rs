@@ -1,0 +1,245 @@
+//! One reader's wait for a standby that has replayed enough WAL.
+
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use cluster::Time;
+use cluster::mutant::{Mutant, on};
+
+use super::positions::{Instance, Position, Positions};
+use super::{Home, Reason, Request, Servers};
+
+/// How long a server may take to answer, including a login. The wait for replay is counted separately.
+const ANSWER_LIMIT: Duration = Duration::from_millis(500);
+/// How long a reader waits for a primary if it cannot continue without one.
+const STRANDED_AFTER: Duration = Duration::from_secs(10);
+/// The longest that replay may stand still before the primary is made to flush its WAL.
+const FLUSH_AFTER_MAX: Duration = Duration::from_millis(8);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// A fresh read on any standby.
+    Fresh,
+    /// A fresh read on the standby to which the client is pinned.
+    Pinned,
+    /// The client's own standby must reach `tanist.read_after`.
+    Stay,
+    /// The client has no eligible standby.
+    Leave,
+    /// The client has read on the primary, and may again.
+    Return,
+    /// A move to a standby with less load.
+    Balance,
+    /// A move to the standby that has exported a snapshot.
+    Import,
+}
+
+pub(super) enum Progress<S> {
+    Waiting,
+    Found(S, Instance),
+    Failed(Reason),
+}
+
+#[derive(Debug)]
+pub(super) struct Search<S> {
+    pub purpose: Purpose,
+    pub request: Request<S>,
+    home: Home<S>,
+    began: Time,
+    /// Positions are comparable only within one term.
+    term: u64,
+    has_primary: bool,
+    /// When the current stage began: that of finding the goal, or that of waiting for replay.
+    since: Time,
+    mark: u64,
+    goal: Option<Goal>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Goal {
+    lsn: u64,
+    /// Replay may stop short of it until the primary flushes more WAL.
+    needs_flush: bool,
+}
+
+impl<S: Clone + Ord> Search<S> {
+    pub fn new(
+        purpose: Purpose,
+        request: Request<S>,
+        home: Home<S>,
+        servers: &impl Servers<Id = S>,
+        positions: &Positions<S>,
+    ) -> Self {
+        let now = servers.now();
+        let mark = positions.mark().saturating_sub(u64::from(on(Mutant::PositionReused)));
+        let (term, has_primary) = (servers.term(), servers.primary().is_some());
+        Self { purpose, request, home, began: now, term, has_primary, since: now, mark, goal: None }
+    }
+
+    pub fn step(&mut self, servers: &impl Servers<Id = S>, positions: &mut Positions<S>) -> Progress<S> {
+        let now = servers.now();
+        if self.term != servers.term() || self.has_primary != servers.primary().is_some() {
+            (self.term, self.has_primary) = (servers.term(), servers.primary().is_some());
+            self.begin_stage(None, positions, now);
+        }
+        let progress = self.advance(servers, positions, now);
+        let needs_primary = matches!(self.purpose, Purpose::Leave | Purpose::Pinned);
+        let has_failed = matches!(progress, Progress::Failed(Reason::Lag | Reason::NoPosition));
+        if has_failed && needs_primary && !self.has_primary && now.since(self.began) < STRANDED_AFTER {
+            self.begin_stage(None, positions, now);
+            return Progress::Waiting;
+        }
+        progress
+    }
+
+    fn begin_stage(&mut self, goal: Option<Goal>, positions: &Positions<S>, now: Time) {
+        (self.goal, self.mark, self.since) = (goal, positions.mark(), now);
+    }
+
+    fn advance(
+        &mut self,
+        servers: &impl Servers<Id = S>,
+        positions: &mut Positions<S>,
+        now: Time,
+    ) -> Progress<S> {
+        let mut standbys = self.standbys(servers);
+        if standbys.is_empty() {
+            return Progress::Failed(Reason::NoStandby);
+        }
+        standbys.retain(|standby| !self.has_primary || servers.follows(standby));
+        let is_behind = |standby: &S| positions.is_behind(standby, self.term, now);
+        if self.is_optional() && standbys.iter().all(is_behind) {
+            standbys.iter().for_each(|standby| positions.ask(standby, 0));
+            return Progress::Failed(Reason::Lag);
+        }
+        if self.goal.is_none() {
+            match self.find_goal(servers, positions, now) {
+                Ok(goal) => self.begin_stage(Some(goal), positions, now),
+                Err(progress) => return progress,
+            }
+        }
+        self.wait_for_replay(&standbys, servers, positions, now)
+    }
+
+    /// Whether the reader has an alternative that costs little.
+    fn is_optional(&self) -> bool {
+        matches!(self.purpose, Purpose::Fresh | Purpose::Return | Purpose::Balance | Purpose::Import)
+    }
+
+    fn patience(&self) -> Duration {
+        match self.purpose {
+            Purpose::Fresh | Purpose::Return | Purpose::Balance => self.request.short_wait,
+            Purpose::Pinned | Purpose::Stay | Purpose::Leave | Purpose::Import => self.request.long_wait,
+        }
+    }
+
+    /// The standbys that may answer once they have caught up.
+    fn standbys(&self, servers: &impl Servers<Id = S>) -> Vec<S> {
+        let mut standbys = match (self.purpose, &self.home, &self.request.preference) {
+            (Purpose::Pinned | Purpose::Stay, Home::Standby(home, _), _) => alloc::vec![home.clone()],
+            (_, _, Some(preference)) => alloc::vec![preference.server().clone()],
+            (_, _, None) => {
+                servers.candidates().iter().filter(|server| servers.is_eligible(server)).cloned().collect()
+            }
+        };
+        standbys.retain(|server| servers.primary() != Some(server));
+        standbys
+    }
+
+    fn find_goal(
+        &self,
+        servers: &impl Servers<Id = S>,
+        positions: &mut Positions<S>,
+        now: Time,
+    ) -> Result<Goal, Progress<S>> {
+        let given = self.request.read_after.unwrap_or(0);
+        let is_moving = self.purpose != Purpose::Stay && !matches!(self.home, Home::Nowhere);
+        let is_skipped = on(if self.request.is_fresh { Mutant::FreshUnwaited } else { Mutant::MoveUnwaited });
+        if !self.request.is_fresh && !is_moving || is_skipped {
+            return Ok(Goal { lsn: given, needs_flush: true });
+        }
+        let source = self.source_position(servers, positions, now)?;
+        Ok(Goal { lsn: source.bound.max(given), needs_flush: !source.is_flushed || given > source.bound })
+    }
+
+    /// The position of the server whose data the reader must see, from a query that began after the request arrived.
+    fn source_position(
+        &self,
+        servers: &impl Servers<Id = S>,
+        positions: &mut Positions<S>,
+        now: Time,
+    ) -> Result<Position, Progress<S>> {
+        let mut limit = ANSWER_LIMIT;
+        if let Home::Standby(home, instance) = &self.home
+            && !self.request.is_fresh
+            && servers.is_reachable(home)
+        {
+            if positions.has_answered(home, self.mark) {
+                if let Some(position) = positions.get(home).filter(|position| position.instance == *instance)
+                {
+                    return Ok(position);
+                }
+            } else if now.since(self.since) < limit {
+                positions.ask(home, self.mark);
+                return Err(Progress::Waiting);
+            }
+            limit += ANSWER_LIMIT;
+        }
+        let is_trusted = servers.has_lease() || !self.request.is_fresh;
+        let Some(primary) = servers.primary().filter(|_| is_trusted) else {
+            return Err(Progress::Failed(Reason::NoPosition));
+        };
+        if positions.has_answered(primary, self.mark) {
+            let position = positions.get(primary).filter(|position| position.is_primary);
+            return position.ok_or(Progress::Failed(Reason::NoPosition));
+        }
+        if now.since(self.since) >= limit {
+            return Err(Progress::Failed(Reason::NoPosition));
+        }
+        positions.ask(primary, self.mark);
+        Err(Progress::Waiting)
+    }
+
+    fn wait_for_replay(
+        &mut self,
+        standbys: &[S],
+        servers: &impl Servers<Id = S>,
+        positions: &mut Positions<S>,
+        now: Time,
+    ) -> Progress<S> {
+        let patience = self.patience();
+        let Some(goal) = &mut self.goal else { return Progress::Waiting };
+        let ready = standbys.iter().filter_map(|standby| {
+            let position = positions.get(standby)?;
+            if !position.is_primary && position.reached >= goal.lsn {
+                Some((standby, position.instance))
+            } else {
+                None
+            }
+        });
+        if let Some((standby, instance)) = ready.min_by_key(|(standby, _)| servers.rank(standby)) {
+            return Progress::Found(standby.clone(), instance);
+        }
+        let waited = now.since(self.since);
+        let answered = || standbys.iter().filter(|standby| positions.has_answered(standby, self.mark));
+        let is_late =
+            waited >= patience && answered().count() == standbys.len() || waited >= patience + ANSWER_LIMIT;
+        let is_stalled = waited >= FLUSH_AFTER_MAX.min(patience / 8)
+            && answered().any(|standby| positions.is_stalled(standby));
+        if (is_stalled || is_late)
+            && self.purpose != Purpose::Balance
+            && core::mem::take(&mut goal.needs_flush)
+        {
+            positions.want_flush();
+        }
+        for standby in standbys {
+            if !is_late {
+                positions.ask(standby, self.mark);
+            } else if self.request.read_after.is_none() && self.purpose != Purpose::Balance {
+                // A position from a client or from another standby says little about what other readers need.
+                positions.note_miss(standby, self.term, goal.lsn);
+            }
+        }
+        if is_late { Progress::Failed(Reason::Lag) } else { Progress::Waiting }
+    }
+}
