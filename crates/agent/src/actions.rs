@@ -6,6 +6,7 @@ pub(crate) mod context;
 mod cutover;
 pub(crate) mod executor;
 pub(crate) mod hooks;
+mod readers;
 pub(crate) mod routing;
 pub(crate) mod shutdown;
 pub(crate) mod slot_copies;

@@ -116,8 +116,7 @@ pub async fn assemble(
     tokio::spawn(listener::serve_peers(incoming, inbox, known, config.clone(), asked, events_tx.clone()));
     spawn_membership_tasks(&context);
     let [probe_local, read, probe_primary] = std::array::from_fn(|_| Arc::new(Notify::new()));
-    let guard = local.site().guard.clone();
-    let handler = ShutdownHandler::new(&config.name, &guard, store, peers, shared);
+    let handler = ShutdownHandler::new(&config.name, local, store, peers, shared);
     tokio::spawn(handler.listen(news, probe_local.clone()));
     tokio::spawn(probes::read_store(store.clone(), read.clone(), events_tx.clone()));
     tokio::spawn(primary_probe::run(view.clone(), shared.clone(), probe_primary.clone(), events_tx.clone()));
@@ -138,7 +137,7 @@ pub async fn assemble(
         initdb,
         resolves_upstream: config.is_declared(),
         disk,
-        vips: VipLeaseSender::begin(config, &guard),
+        vips: VipLeaseSender::begin(config, &local.site().guard),
         store: store.clone(),
         view,
         events: events_tx,

@@ -153,6 +153,8 @@ pub const ACCEPTANCE_LEVEL: u32 = 7;
 pub const ROUTER_LEVEL: u32 = 7;
 /// The most `tanist steer` processes that are remembered.
 pub const ROUTER_HOSTS_MAX: usize = 256;
+/// The parameter that is on in a new cluster, so that VACUUM neither cancels readers nor makes them hold up replay.
+pub const STANDBY_FEEDBACK: &str = "hot_standby_feedback";
 pub const GRACE_DEFAULT_MS: u64 = 1_000;
 
 /// Checks the grace period of a switchover, which must end before the proxy's default hold timeout.

@@ -50,7 +50,7 @@ pub use error::{Error, Result};
 pub use instance::{FailureTracker, Instance, ServerEnvironment, WalScanner};
 pub use layout::NodeDir;
 pub use lifecycle::{Follower, Lifecycle, PromoteParams, Promoter};
-pub use observe::probe::{ProbeResult, Prober};
+pub use observe::probe::{Draining, ProbeResult, Prober};
 pub use observe::{collations, databases, diagnostics, extensions, stats, unlogged, volumes};
 pub use os::RunAs;
 pub use programs::Programs;

@@ -16,7 +16,7 @@ use cluster::report::{Progress, RecruitReply};
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Lineage, Lsn, MemberId, Position, SyncRule, Term, Time};
 use failover::{ActionError, ActionOutcome, ControllerEvent};
-use postgres::{Error, PromoteParams, Result};
+use postgres::{Draining, Error, PromoteParams, Result};
 use store::Store;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 use super::archive::track_archived_position;
 use super::context::{ActionContext, cancelled_error, precedes_replacement};
 use super::routing::is_handed_over;
-use super::slot_copies;
+use super::{readers, slot_copies};
 use crate::base::{clock, member_server};
 use crate::wal_transfer::{WalRange, fetch};
 
@@ -67,7 +67,9 @@ impl Executor {
         }
         let context = self.context.clone();
         self.running = Some(self.context.runtime.spawn(async move {
+            let draining = context.drain_readers(&action).await;
             let outcome = context.perform(&action).await;
+            drop(draining);
             match &outcome {
                 Ok(_) => tracing::info!(action = %action.as_ref(), "{action}: done"),
                 Err(why) => tracing::warn!(action = %action.as_ref(), %why, "{action}: failed"),
@@ -88,16 +90,26 @@ impl ActionContext {
         self.send_event(self.election_state_event());
         match &self.wal {
             Some(wal) => self.send_event(ControllerEvent::Probed(Box::new(wal.probe().await.0), None)),
-            None => {
-                let deliver = |probe| {
-                    let probe = self.view.name_upstream(probe);
-                    let leading = probe.leading.map(Box::new);
-                    self.send_event(ControllerEvent::Probed(Box::new(probe.server), leading));
-                };
-                self.local.prober.probe_in_order(deliver).await;
-            }
+            None => self.probe().await,
         }
         self.send_event(ControllerEvent::Done(Box::new(action), outcome));
+    }
+
+    async fn probe(&self) {
+        let deliver = |probe| {
+            let probe = self.view.name_upstream(probe);
+            let leading = probe.leading.map(Box::new);
+            self.send_event(ControllerEvent::Probed(Box::new(probe.server), leading));
+        };
+        self.local.prober.probe_in_order(deliver).await;
+    }
+
+    async fn drain_readers(&self, action: &Action) -> Option<Draining> {
+        let me = self.view.me();
+        if self.wal.is_some() || !readers::is_planned_stop(action, &self.view.state(), &me) {
+            return None;
+        }
+        readers::drain(&self.local, &self.shared, &me, self.probe()).await
     }
 
     async fn perform(&self, action: &Action) -> Result<ActionOutcome> {

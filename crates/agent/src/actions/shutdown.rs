@@ -1,4 +1,4 @@
-//! Switches over from a primary whose guard has been told to stop.
+//! Switches over from a primary, or drains a standby, whose guard has been told to stop.
 //!
 //! `Shutdown` in the `failover` crate chooses the steps. This task performs them and keeps telling the guard
 //! what to wait for, until the guard terminates the agent.
@@ -10,15 +10,16 @@ use std::time::Duration;
 use cluster::command::{Change, Command};
 use cluster::{ClusterState, NodeId};
 use failover::shutdown::{Shutdown, ShutdownStep};
-use guard::client::Client as Guard;
 use guard::log::wait_until_written;
 use guard::protocol::{GuardEvent, ShutdownWait};
 use peers::Peers;
+use postgres::LocalServer;
 use store::Store;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::readers;
 use crate::base::clock::{self, SUBMIT_LIMIT};
 use crate::base::snapshot::SharedSnapshot;
 use crate::rpc::{PeerCall, call_agent};
@@ -34,7 +35,7 @@ const OUTAGE_LIMIT: Duration = Duration::from_secs(5);
 
 pub(crate) struct ShutdownHandler {
     me: NodeId,
-    guard: Guard,
+    local: Arc<LocalServer>,
     store: Store,
     peers: Peers,
     shared: Arc<SharedSnapshot>,
@@ -43,13 +44,13 @@ pub(crate) struct ShutdownHandler {
 impl ShutdownHandler {
     pub fn new(
         me: &NodeId,
-        guard: &Guard,
+        local: &Arc<LocalServer>,
         store: &Store,
         peers: &Peers,
         shared: &Arc<SharedSnapshot>,
     ) -> Self {
-        let (me, guard, store) = (me.clone(), guard.clone(), store.clone());
-        Self { me, guard, store, peers: peers.clone(), shared: shared.clone() }
+        let (me, local, store) = (me.clone(), local.clone(), store.clone());
+        Self { me, local, store, peers: peers.clone(), shared: shared.clone() }
     }
 
     /// Starts the shutdown when the guard sends `Stopping`. Any other event triggers a probe through `probe`.
@@ -66,12 +67,12 @@ impl ShutdownHandler {
                 }
                 probe.notify_one();
             } else if let Some(handler) = handler.take() {
-                tokio::spawn(handler.run());
+                tokio::spawn(handler.run(probe.clone()));
             }
         }
     }
 
-    async fn run(self) {
+    async fn run(self, probe: Arc<Notify>) {
         self.shared.inbox.stopping.store(true, Ordering::Relaxed);
         let (answer, mut current) = watch::channel(ShutdownWait::Switchover);
         // Keep answering the guard while the shutdown steps run, because a step may wait for the store longer
@@ -79,7 +80,7 @@ impl ShutdownHandler {
         let answering = async {
             loop {
                 let what = *current.borrow_and_update();
-                if let Err(why) = self.guard.wait_for(what).await {
+                if let Err(why) = self.local.site().guard.wait_for(what).await {
                     tracing::warn!(%why, "could not make the guard wait for this agent at shutdown");
                 }
                 let _ = timeout(ANSWER_EVERY, current.changed()).await;
@@ -87,11 +88,13 @@ impl ShutdownHandler {
         };
         tokio::select! {
             () = answering => {}
-            () = self.take_steps(&answer) => {}
+            () = self.take_steps(&answer, &probe) => {}
         }
     }
 
-    async fn take_steps(&self, answer: &watch::Sender<ShutdownWait>) {
+    async fn take_steps(&self, answer: &watch::Sender<ShutdownWait>, probe: &Notify) {
+        let _draining =
+            readers::drain(&self.local, &self.shared, &self.me, async { probe.notify_one() }).await;
         let (mut shutdown, mut served) = (Shutdown::default(), Instant::now());
         loop {
             let snapshot = self.shared.aged();

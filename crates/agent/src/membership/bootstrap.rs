@@ -134,7 +134,10 @@ pub async fn claim(config: &HostConfig, store: &Store) {
     // A standby cluster must not use the backup repository of its source.
     let backup = cluster::backup::BackupSettings::default();
     let linked = link.as_ref().map(|link| cluster::Settings { backup, ..link.settings.clone() });
-    let declared = config.first_start.settings().ok().filter(|_| creates_database(config));
+    let mut declared = config.first_start.settings().ok().filter(|_| creates_database(config));
+    if let Some(settings) = declared.as_mut().filter(|_| rds.is_none()) {
+        settings.parameters.entry(cluster::policy::STANDBY_FEEDBACK.into()).or_insert_with(|| "on".into());
+    }
     let first = linked
         .or(declared)
         .map(|settings| sized(config, settings))

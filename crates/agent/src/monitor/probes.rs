@@ -9,7 +9,7 @@ use cluster::report::ServerState;
 use cluster::state::Phase;
 use cluster::{Lsn, NodeId, Time};
 use failover::ControllerEvent;
-use failover::replay::is_urgent;
+use failover::replay::{ReaderPolicy, ReplayPriority};
 use guard::cgroup::priority::{self, CpuGroup};
 use guard::log::wait_until_written;
 use guard::tree;
@@ -44,13 +44,27 @@ pub async fn probe(
     events: EventSender,
     again: Arc<Notify>,
 ) {
+    let (mut priority, mut draining) = (ReplayPriority::default(), None);
     loop {
         let Some(probe) =
             local.prober.probe_in_order(|probe| deliver(view.name_upstream(probe), &events)).await
         else {
             return;
         };
-        let urgent = is_urgent(&view.state(), &view.me(), &probe.server, clock::unix_ms());
+        let policy =
+            priority.decide(&view.state(), &view.me(), &probe.server, (clock::now(), clock::unix_ms()));
+        let was_draining = draining.is_some();
+        draining = match policy {
+            ReaderPolicy::Drain | ReaderPolicy::Terminate(_) => {
+                draining.or_else(|| Some(local.prober.drain()))
+            }
+            ReaderPolicy::Serve | ReaderPolicy::Failover => None,
+        };
+        if was_draining != draining.is_some() {
+            again.notify_one();
+        }
+        let may_last = probe.server.replay_conflict.as_ref().is_some_and(|conflict| !conflict.is_lasting);
+        let urgent = policy != ReaderPolicy::Serve || may_last;
         let moving = {
             let state = &shared.snapshot().state;
             let settled = probe.leading.is_some() || probe.server.streaming == Some(state.leadership.term);
@@ -60,7 +74,14 @@ pub async fn probe(
             let switchover = state.leadership.target.as_ref().is_some_and(|t| t.at_ms.is_none());
             (in_transition || !voters || urgent || switchover) && state.standby().is_none()
         };
-        if urgent && let Ok(ended @ 1..) = local.prober.end_recovery_conflicts().await {
+        let age = match policy {
+            ReaderPolicy::Terminate(age) => Some(age),
+            ReaderPolicy::Failover => Some(Duration::ZERO),
+            ReaderPolicy::Serve | ReaderPolicy::Drain => None,
+        };
+        if let Some(age) = age
+            && let Ok(ended @ 1..) = local.prober.end_recovery_conflicts(age).await
+        {
             tracing::warn!(ended, "terminated sessions that blocked WAL replay during a change of primary");
         }
         until_next_probe(&shared, moving, &again).await;

@@ -446,6 +446,12 @@ fn report() -> Report {
         streaming: Some(term),
         pending_restart: vec!["max_connections".into()],
         limit_falls: true,
+        is_draining: true,
+        replay_conflict: Some(Box::new(cluster::report::ReplayConflict {
+            pid: 7,
+            waiting: vec![8],
+            ..Default::default()
+        })),
         restart_restores_slots: true,
         restart_lowers_limits: true,
         unsynced_slots: vec!["cdc".into()],

@@ -1,7 +1,7 @@
 //! The problems that the members' agents have found on their own hosts.
 
 use cluster::Problem;
-use cluster::report::{Report, ServerState, VolumeCondition, VolumeFault};
+use cluster::report::{ReplayConflict, Report, ServerState, VolumeCondition, VolumeFault};
 use documents::status::Status;
 use route::routes::sorts_unlike_primary;
 
@@ -16,7 +16,7 @@ pub(super) fn reported(observed: &Observed<'_>, _: &Status) -> Vec<Problem> {
         }
         let mut own = warnings(report);
         own.extend(report.volumes.iter().map(|fault| of_volume(report, fault)));
-        for check in [of_overload, of_logins, of_sort_order, of_extensions] {
+        for check in [of_overload, of_logins, of_replay_conflict, of_sort_order, of_extensions] {
             own.extend(check(report));
         }
         all.extend(own.into_iter().map(|problem| problem.on(node)));
@@ -99,6 +99,23 @@ fn of_logins(report: &Report) -> Option<Problem> {
         "{node} cannot serve clients ({why}), so it gets no reads and other members are promoted first"
     );
     Some(Problem::new("TAN0685", what, repair))
+}
+
+fn of_replay_conflict(report: &Report) -> Option<Problem> {
+    let conflict =
+        report.server.as_ref()?.replay_conflict.as_deref().filter(|conflict| conflict.is_lasting)?;
+    let ReplayConflict { pid, user, database, application, age_s, .. } = conflict;
+    let node = &report.member.node;
+    let what = format!(
+        "a query holds up WAL replay on {node}: process {pid} of user {user:?} in database {database:?}, application {application:?}, in a transaction for {age_s} s"
+    );
+    let advice = format!(
+        "wait for it, or connect to {node}, find its text in pg_stat_activity and run 'SELECT pg_terminate_backend({pid})'"
+    );
+    let impact = format!(
+        "Other readers avoid {node}. PostgreSQL cancels the query after max_standby_streaming_delay."
+    );
+    Some(Problem::new("TAN0764", what, advice).with_impact(impact).warning())
 }
 
 /// The primary's own mismatch is among the findings of its checkup, with the indexes to rebuild.

@@ -27,6 +27,8 @@ use crate::verdict::{Decision, WaitReason};
 
 /// A switchover is canceled after this long without progress.
 const READY_LIMIT: Duration = Duration::from_secs(10);
+/// A switchover waits this long for readers, which their agents terminate sooner.
+const READERS_LIMIT: Duration = Duration::from_secs(9);
 /// A target with less replay lag is ready even if it has no rate of replay, as in an idle cluster.
 const READY_LAG_BYTES_MAX: u64 = 1024 * 1024;
 /// How long the switchover target has to take over after the old primary steps down. An ordinary election
@@ -64,7 +66,26 @@ pub fn hand_over(view: &View<'_>) -> Option<Decision> {
     if view.me.prepared < term {
         return Some(Decision::act(view, Action::Prepare { term }));
     }
+    let is_handing_over = matches!(view.running, Some(Action::HandOver { .. }));
+    if !is_handing_over && awaits_readers(view, target) {
+        return Some(Decision::wait(WaitReason::Successor(to.clone())));
+    }
     Some(Decision::act(view, Action::HandOver { term }))
+}
+
+/// Whether readers block the replay of a standby that the next primary needs. Writes continue while they finish.
+fn awaits_readers(view: &View<'_>, target: &Switchover) -> bool {
+    let is_blocked = |id: &MemberId| {
+        let report = view.fresh(id, view.timing().suspicion_ms);
+        report
+            .and_then(|report| report.server.as_ref())
+            .is_some_and(|server| server.replay_conflict.is_some())
+    };
+    let mut needed =
+        view.state.member_ids().filter(|(id, m)| m.is_wal_voter() || target.to.as_ref() == Some(&id.node));
+    let progress = view.timers.switchover.filter(|progress| progress.asked_ms == target.asked_ms);
+    let has_time = progress.is_none_or(|progress| view.now.since(progress.advanced_at) < READERS_LIMIT);
+    has_time && needed.any(|(id, _)| is_blocked(&id))
 }
 
 /// Tracks the progress of a due switchover. It advances while the primary checkpoints or the target catches

@@ -9,6 +9,7 @@ use crate::config::host::HostCapabilities;
 use crate::config::{Archiving, ServerConfig, StandbyMinimums};
 use crate::error::{Error, Result};
 use crate::layout::{NodeDir, TRIGGER_FILE};
+use cluster::policy::STANDBY_FEEDBACK;
 use cluster::postgres_version::VersionFeatures;
 
 /// The setting in which the servers of a standby cluster show a `cluster::standby_cluster::StandbyNotice`, as JSON.
@@ -123,7 +124,13 @@ pub fn owned(config: &ServerConfig, dir: &NodeDir, features: &VersionFeatures) -
     let syncs = syncs_on_demand || config.may_copy_slots() && config.has_copied_slots(features);
     if syncs || dir.shared_slots().next().is_some() {
         // Otherwise the primary would vacuum catalog rows that the standbys' logical slots still need.
-        set("hot_standby_feedback", "on".to_string());
+        set(STANDBY_FEEDBACK, "on".to_string());
+    } else if config.delay_s > 0
+        && config.parameters.contains_key(STANDBY_FEEDBACK)
+        && !config.own_parameters.contains_key(STANDBY_FEEDBACK)
+    {
+        // A query here would hold back VACUUM on the primary for the length of the delay.
+        set(STANDBY_FEEDBACK, "off".to_string());
     }
     if let Archiving::Command(command) = &config.archiving {
         set("archive_mode", "on".to_string());

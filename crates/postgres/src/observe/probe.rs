@@ -1,6 +1,7 @@
 //! Probes the current state of the local server.
 
 mod overload;
+mod readers;
 mod replay_lag;
 mod stopped;
 mod without_sql;
@@ -18,6 +19,7 @@ use nix::unistd::Pid;
 use os::sync::Mutex;
 use tokio_postgres::SimpleQueryRow;
 
+pub use self::readers::Draining;
 use crate::archive::Archiver;
 use crate::config::upstream;
 use crate::error::{Error, Result};
@@ -92,16 +94,6 @@ const STANDBYS: &str = "SELECT r.application_name, r.state, r.sent_lsn, r.write_
     (extract(epoch FROM r.replay_lag) * 1000)::int8 AS replay_lag \
     FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid";
 
-/// If replay is blocked, terminates the sessions that could be the cause: the holders of a conflicting lock
-/// or, for a snapshot or buffer pin conflict, all open transactions. Before PostgreSQL 13, a snapshot
-/// conflict has no wait event, so it lasts until `max_standby_streaming_delay` expires.
-const END_CONFLICTS: &str = "SELECT pg_terminate_backend(c.pid) FROM pg_stat_activity s, pg_stat_activity c \
-    WHERE s.backend_type = 'startup' AND c.backend_type = 'client backend' \
-    AND c.pid <> pg_backend_pid() AND c.xact_start IS NOT NULL AND c.application_name <> 'tanist' \
-    AND (s.wait_event_type IN ('Lock', 'BufferPin') OR s.wait_event LIKE 'RecoveryConflict%') \
-    AND (s.wait_event_type <> 'Lock' OR c.pid IN (SELECT h.pid FROM pg_locks h JOIN pg_locks w USING (database, relation) \
-        WHERE w.pid = s.pid AND NOT w.granted AND h.granted))";
-
 /// The components whose state a server probe reports or updates.
 pub struct ProbedParts {
     pub failures: Arc<FailureTracker>,
@@ -134,6 +126,7 @@ pub struct Prober {
     write_check: Mutex<WriteCheck>,
     missing_extensions: Mutex<Vec<String>>,
     leftovers: Mutex<Leftovers>,
+    readers: readers::ReaderWatch,
 }
 
 impl Prober {
@@ -153,6 +146,7 @@ impl Prober {
             write_check: Mutex::default(),
             missing_extensions: Mutex::default(),
             leftovers: Mutex::default(),
+            readers: readers::ReaderWatch::default(),
         }
     }
 
@@ -309,6 +303,9 @@ impl Prober {
             // A smart shutdown refuses new clients, and would wait for this session indefinitely.
             let _ = self.pg.site.guard.signal(Signal::SIGINT as i32).await;
         }
+        if probe.server.state == ServerState::Standby {
+            self.readers.observe(sql, &mut probe.server).await;
+        }
         (probe.server.pending_restart, probe.server.limit_falls) =
             self.parts.pending.pending_restart(sql).await?;
         probe.server.unsynced_slots = self.parts.failover_slots.unsynced();
@@ -401,14 +398,6 @@ impl Prober {
             config_loaded: read(row, "config_loaded").unwrap_or_default(),
         };
         Ok(ProbeResult { server, leading: Some(leading), observation, ..ProbeResult::default() })
-    }
-
-    /// Terminates the sessions whose queries block replay, and returns their number. Uses the
-    /// probe's connection, which also works when the connection table is full.
-    pub async fn end_recovery_conflicts(&self) -> Result<usize> {
-        let kept = self.probing.lock().await;
-        let Some(sql) = kept.as_ref() else { return Ok(0) };
-        Ok(sql.rows("terminate queries that block replay", END_CONFLICTS).await?.len())
     }
 }
 
