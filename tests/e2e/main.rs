@@ -44,6 +44,7 @@ mod mixed_load;
 mod network;
 mod notifications;
 mod offboarding;
+mod offloaded_reads;
 mod operations;
 mod overrides;
 mod proxy;

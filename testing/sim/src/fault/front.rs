@@ -3,6 +3,7 @@
 //! ```text
 //! proxy p1 [on w] [settle none|commits] [strict]  add a proxy; by default it resolves all in-doubt commits
 //! apps 4 40ms                              start 4 applications that pause up to 40 ms between operations
+//! readers                                  start clients of the read port; at a strict proxy, some with fresh reads
 //! via p1 x1 single                         run operation x1: single, prepared, block, at-once, undone or read
 //! cancel-app x1                            send a cancel request for x1
 //! cancel-waits leader                      pg_cancel_backend for every waiting proxied commit
@@ -36,6 +37,10 @@ pub fn act(world: &mut World, line: &ScenarioLine) -> Option<Result<(), String>>
     Some(match line.word(0) {
         "proxy" => proxy(world, line),
         "apps" => apps(world, line),
+        "readers" => {
+            world.start_readers();
+            Ok(())
+        }
         "via" => via(world, line),
         "cancel-app" => named(world, line.word(1)).map(|op| {
             let app = world.front.ops[op].app;

@@ -53,6 +53,7 @@ fn begin(text: &mut String, rng: &mut Rng, strict: &mut Rng, nodes: &[&str]) {
         let _ = writeln!(text, "proxy {name}{home}{settles}{strict}");
     }
     let _ = writeln!(text, "apps {} {}ms", rng.range(5, 9), rng.range(30, 150));
+    text.push_str("readers\n");
 }
 
 const KINDS: u64 = 6;

@@ -22,6 +22,7 @@ mod i15_slot_safe;
 mod i16_epoch;
 mod i17_manual_commits;
 mod lease;
+mod reads;
 
 use crate::state::history::{ObservedEvent, Violation};
 use crate::world::World;
@@ -29,7 +30,7 @@ use crate::world::World;
 type InvariantCheck = fn(&World, &ObservedEvent) -> Option<String>;
 
 /// Every invariant, by the name that docs/internals/protocol.md gives it.
-const INVARIANTS: [(&str, InvariantCheck); 25] = [
+const INVARIANTS: [(&str, InvariantCheck); 26] = [
     ("I1 AckDurable", i01_ack_durable::check),
     ("I2 OneAcker", i02_one_acker::check),
     ("I3 TermLeader", i03_term_leader::check),
@@ -55,6 +56,7 @@ const INVARIANTS: [(&str, InvariantCheck); 25] = [
     ("F6 Stays", front::stays),
     ("F7 Held", front::held),
     ("F8 Lease", lease::check),
+    ("F9 Reads", reads::check),
 ];
 
 impl World {

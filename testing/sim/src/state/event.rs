@@ -114,6 +114,8 @@ pub enum FrontEvent {
     LeaseRequested(usize, HostIndex, u64),
     /// A lease arrives at a proxy.
     LeaseGiven(usize, LeaseGrant),
+    /// A proxy's clients of the read port take their next step.
+    ReadTick(usize),
     /// An application sends its next request.
     App(usize, u64),
     /// An application cancels the request with this number.

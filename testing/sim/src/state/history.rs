@@ -50,6 +50,8 @@ pub enum ObservedEvent {
     },
     /// A server has written the commit of an application's operation.
     Committed { at: HostIndex, op: usize },
+    /// A server answers a client of the read port, which must see this write.
+    ReadAnswered { at: HostIndex, write: u32, is_fresh: bool },
     /// A proxy was given a lease.
     Leased { proxy: usize },
     /// An application received the result of an operation.

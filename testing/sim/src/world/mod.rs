@@ -250,4 +250,12 @@ impl World {
         let lease = self.front.proxies[proxy].leases.lease();
         lease.covers(lease.term, self.proxy_time(proxy)).then_some(Term(lease.term))
     }
+
+    /// Whether a query on the server sees a write that has committed.
+    pub(crate) fn shows(&self, at: HostIndex, write: u32) -> bool {
+        let (server, (count, id)) = (&self.hosts[at].server, self.writes[write as usize].place);
+        let is_replayed = server.state == cluster::report::ServerState::Primary || count <= server.replayed;
+        is_replayed
+            && count.checked_sub(1).and_then(|at| server.wal.records.get(at)).is_some_and(|r| r.id == id)
+    }
 }

@@ -19,6 +19,7 @@ mod op;
 mod pool;
 mod proxy;
 mod push;
+mod readers;
 mod resolve_commit;
 mod sql;
 
@@ -36,6 +37,7 @@ impl World {
             FrontEvent::LeaseTick(proxy) => self.lease_tick(proxy),
             FrontEvent::LeaseRequested(proxy, at, seq) => self.lease_asked(proxy, at, seq),
             FrontEvent::LeaseGiven(proxy, given) => self.lease_given(proxy, given),
+            FrontEvent::ReadTick(proxy) => self.read_tick(proxy),
             FrontEvent::App(app, number) => self.continue_app(app, number),
             FrontEvent::Cancels(app, number) => self.app_cancels(app, number),
             FrontEvent::Up(conn) => self.arrive_up(conn),

@@ -20,6 +20,7 @@ use crate::state::front::app::{App, PendingResolution};
 use crate::state::front::conn::UpstreamPacket;
 use crate::state::front::op::SendKind;
 use crate::state::front::proxy::{Borrower, Proxy};
+use crate::state::front::readers::ReadClient;
 use crate::world::World;
 
 /// How often a proxy checks its timeouts and the age of its routes.
@@ -54,6 +55,7 @@ impl World {
             opening: 0,
             statement_cache: StatementCache::new(0, 1),
             told_drained: false,
+            readers: None,
         });
         let tick = self.front_span(0, TICK);
         self.after(tick, SimEvent::Front(Box::new(FrontEvent::Tick(self.front.proxies.len() - 1))));
@@ -111,6 +113,9 @@ impl World {
             p.leases = LeaseHolder::default();
             p.merged = MergedRoutes::default();
             p.words.clear();
+            for client in p.readers.iter_mut().flat_map(|readers| &mut readers.clients) {
+                *client = ReadClient { is_fresh: client.is_fresh, ..ReadClient::default() };
+            }
             p.told_drained = false;
         }
     }

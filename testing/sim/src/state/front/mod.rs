@@ -5,6 +5,7 @@ pub mod backend;
 pub mod conn;
 pub mod op;
 pub mod proxy;
+pub mod readers;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -8,6 +8,7 @@ use route::merge::MergedRoutes;
 use route::routes::Routes;
 use route::{SessionOptions, StatementCache};
 
+use super::readers::Readers;
 use crate::base::clock::{Clock, Micros, ms};
 use crate::base::network::HostIndex;
 
@@ -38,6 +39,7 @@ pub struct Proxy {
     pub opening: usize,
     pub statement_cache: StatementCache,
     pub told_drained: bool,
+    pub readers: Option<Readers>,
 }
 
 /// The longest wait for a server connection: a shortened `hold.timeout_s`.
