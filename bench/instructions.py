@@ -23,8 +23,8 @@ from machine import bin_dir
 TRANSACTIONS = 1000
 
 
-def start_proxy(binary: str, home: Path, pool: list[str], running: ExitStack) -> tuple[int, int]:
-    """Returns the process ID and the port."""
+def start_proxy(binary: str, home: Path, pool: list[str], running: ExitStack) -> tuple[int, int, int]:
+    """Returns the process ID, the write port and the read port."""
     write, read = processes.free_ports(2)
     text = (home / "playground/proxy.toml").read_text()
     for key, port in ("listen", write), ("listen_read", read):
@@ -39,7 +39,7 @@ def start_proxy(binary: str, home: Path, pool: list[str], running: ExitStack) ->
         proxy = running.enter_context(subprocess.Popen([*valgrind, binary, "proxy", "--config", config], stderr=log))
     running.callback(proxy.kill)
     processes.wait_until(lambda: processes.listens(write), 60, "the proxy listens")
-    return proxy.pid, write
+    return proxy.pid, write, read
 
 
 def profile(pid: int, port: int, home: Path, statements: str) -> Path:
@@ -77,8 +77,9 @@ def main() -> None:
         print("| Binary | Work | Instructions | System calls |\n|---|---|--:|--:|")
         for binary in args.binaries:
             with ExitStack() as measured:
-                pid, port = start_proxy(binary, home, args.pool, measured)
-                for work, statements in WORKLOADS.items():
+                pid, write, read = start_proxy(binary, home, args.pool, measured)
+                runs = [(work, statements, write) for work, statements in WORKLOADS.items()]
+                for work, statements, port in [*runs, ("read on the read port", WORKLOADS["read"], read)]:
                     last = profile(pid, port, home, statements)
                     instructions, calls = counts(last)
                     print(f"| {Path(binary).name} | {work} | {instructions:,.0f} | {calls:.1f} |", flush=True)
