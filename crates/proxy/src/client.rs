@@ -374,10 +374,11 @@ impl Client {
     fn is_held(&self) -> bool {
         let routing = self.ctx.pooler.routing.borrow();
         self.moving.is_some()
-            || self.server.is_some()
-                && self.session.is_between()
-                && (routing.holds(self.pool.route_request.get()) || self.pool.paused.get())
-                && (routing.primary.is_none() || self.is_at_boundary())
+            || self.server.as_ref().is_some_and(|server| {
+                self.session.is_between()
+                    && (routing.holds(server.slot.pool.route_request.get()) || self.pool.paused.get())
+                    && (routing.primary.is_none() || self.is_at_boundary())
+            })
     }
 
     fn poll_client(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
@@ -443,9 +444,11 @@ impl Client {
     /// Whether the buffered input may go to the server that the client already has.
     #[inline]
     fn may_use_server(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
-        let begins_read = self.reader.is_some() && !self.fresh && self.session.is_between();
-        if begins_read {
+        let mut begins_read = self.reader.is_some() && !self.fresh;
+        if begins_read && self.session.is_between() {
             self.update_fresh_reads();
+        } else if begins_read {
+            begins_read = self.has_fresh_reads() && self.session.binds_described(self.socket.input.filled());
         }
         Ok(self.check_lease(cx)? && (!begins_read || self.check_freshness(cx)?))
     }

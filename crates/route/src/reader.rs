@@ -36,6 +36,8 @@ pub trait Servers {
     fn now(&self) -> Time;
     fn term(&self) -> u64;
     fn primary(&self) -> Option<&Self::Id>;
+    /// Since when there has been no primary. A standby cluster never has one.
+    fn primary_lost_at(&self) -> Time;
     /// Whether no later primary can exist.
     fn has_lease(&self) -> bool;
     /// The servers on which the pool may start transactions.

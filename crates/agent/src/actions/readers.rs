@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster::report::ServerState;
 use cluster::standby_cluster::FollowAction;
+use cluster::state::Phase;
 use cluster::{Action, ClusterState, NodeId};
 use failover::replay::ROUTING_DELAY;
 use postgres::{Draining, LocalServer};
@@ -19,7 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) fn is_planned_stop(action: &Action, state: &ClusterState, me: &NodeId) -> bool {
     let member = state.members.get(me);
     match action {
-        Action::Restart { .. } | Action::Stop => true,
+        Action::Restart { .. } | Action::Stop => {
+            state.leadership.phase == Phase::Open || state.standby().is_some()
+        }
         Action::Clone { .. } => member.is_some_and(|member| member.reinit),
         Action::Track { method, .. } => *method != FollowAction::Stream,
         Action::Fence { .. } => {

@@ -110,6 +110,13 @@ fn creates_database(config: &HostConfig) -> bool {
     config.kind == Kind::Data && is_plain && is_vacant(&paths::pgdata(config))
 }
 
+/// The settings of the configuration file, if this host creates the database.
+fn declared_settings(config: &HostConfig) -> Option<cluster::Settings> {
+    let mut settings = config.first_start.settings().ok().filter(|_| creates_database(config))?;
+    settings.parameters.entry(cluster::policy::STANDBY_FEEDBACK.into()).or_insert_with(|| "on".into());
+    Some(settings)
+}
+
 /// Initializes the cluster state unless it already exists, then removes the bootstrap file.
 pub async fn claim(config: &HostConfig, store: &Store) {
     // The file holds an adopted server's settings, a standby cluster's link or an observer's RDS instances.
@@ -134,10 +141,7 @@ pub async fn claim(config: &HostConfig, store: &Store) {
     // A standby cluster must not use the backup repository of its source.
     let backup = cluster::backup::BackupSettings::default();
     let linked = link.as_ref().map(|link| cluster::Settings { backup, ..link.settings.clone() });
-    let mut declared = config.first_start.settings().ok().filter(|_| creates_database(config));
-    if let Some(settings) = declared.as_mut().filter(|_| rds.is_none()) {
-        settings.parameters.entry(cluster::policy::STANDBY_FEEDBACK.into()).or_insert_with(|| "on".into());
-    }
+    let declared = declared_settings(config);
     let first = linked
         .or(declared)
         .map(|settings| sized(config, settings))

@@ -47,7 +47,9 @@ impl ReplayPriority {
         let switchover = state.leadership.target.as_ref().filter(|t| t.at_ms.is_none_or(|at| wall_ms >= at));
         let is_standby = matches!(server.state, ServerState::Standby | ServerState::Promoting);
         let is_in_the_way = server.replay_conflict.is_some() && is_needed(state, me);
-        let Some(switchover) = switchover.filter(|_| is_standby && state.standby().is_none()) else {
+        // A switchover stays in the state if the primary fails meanwhile.
+        let is_planned = state.leadership.phase != Phase::Revoking && state.standby().is_none();
+        let Some(switchover) = switchover.filter(|_| is_standby && is_planned) else {
             self.draining_since = None;
             let is_urgent =
                 is_in_the_way && state.leadership.phase != Phase::Open && state.standby().is_none();
@@ -56,7 +58,8 @@ impl ReplayPriority {
         // Before PostgreSQL 13, a standby restarts in order to follow another primary.
         let will_restart = VersionFeatures::of(Version(server.version).major())
             .is_some_and(|features| !features.upstream_reloads);
-        if is_in_the_way || will_restart {
+        let has_primary = state.leadership.phase == Phase::Open;
+        if is_in_the_way || will_restart && has_primary {
             self.draining_since.get_or_insert(now);
         }
         let Some(since) = self.draining_since else { return ReaderPolicy::Serve };
@@ -67,6 +70,8 @@ impl ReplayPriority {
             Some(overdue) if is_in_the_way => {
                 ReaderPolicy::Terminate(grace.saturating_sub(overdue).max(ROUTING_DELAY))
             }
+            // Writes are waiting, so the time that a transaction has already run counts.
+            None if is_in_the_way && !has_primary => ReaderPolicy::Terminate(grace),
             Some(_) | None => ReaderPolicy::Drain,
         }
     }
@@ -132,7 +137,9 @@ mod tests {
     #[test]
     fn only_a_failover_terminates_at_once() {
         assert_eq!(policies(Phase::Open, false, &[(0, true)]), [ReaderPolicy::Serve]);
-        assert_eq!(policies(Phase::Elected, true, &[(0, true)]), [ReaderPolicy::Drain]);
+        let grace = Duration::from_secs(1);
+        assert_eq!(policies(Phase::Elected, true, &[(0, true)]), [ReaderPolicy::Terminate(grace)]);
+        assert_eq!(policies(Phase::Revoking, true, &[(0, true)]), [ReaderPolicy::Failover]);
         assert_eq!(
             policies(Phase::Revoking, false, &[(0, false), (1, true)]),
             [ReaderPolicy::Serve, ReaderPolicy::Failover]

@@ -46,7 +46,7 @@ impl ReadRouting {
     pub fn track_export(&mut self, pool: &Pool, session: &Session, server: Option<&PooledServer>) {
         match server {
             Some(server) if session.exports_snapshot() => {
-                self.export.get_or_insert_with(|| Export::new(&pool.share, &server.address));
+                self.export.get_or_insert_with(|| Export::new(&pool.share.exports, &server.address));
             }
             Some(_) | None => self.export = None,
         }
@@ -72,6 +72,10 @@ impl Servers for PoolView<'_> {
 
     fn primary(&self) -> Option<&Address> {
         self.routing.primary_for(self.pool.route_request.get())
+    }
+
+    fn primary_lost_at(&self) -> Time {
+        self.ctx.pooler.positions.primary_lost_at.get()
     }
 
     fn has_lease(&self) -> bool {
@@ -117,16 +121,20 @@ impl Client {
         let Some(routing) = &mut self.reader else { return };
         let own = self.session.settings().get(FRESH_READS).and_then(|value| reader::fresh_reads(value));
         routing.is_fresh =
-            own.or_else(|| self.pool.share.fresh_reads()).unwrap_or(self.pool.fresh_reads.get());
+            own.or_else(|| self.pool.share.access.fresh_reads()).unwrap_or(self.pool.fresh_reads.get());
     }
 
     /// Assigns a server or makes the client wait, and returns whether the input can be processed now.
     pub(super) fn route_read(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
-        let binding =
-            if self.session.mode() == PoolingMode::Session { Binding::Session } else { Binding::None };
-        let request = self.read_request(binding);
-        let step = self.decide(|reader, view, positions| reader.begin(request, view, positions));
-        self.follow(cx, step.unwrap_or(Step::Any))?;
+        // A client of the target `any` may have inserted a row on the primary.
+        if let Some(server) = self.pool.take_reserved_for(&self.session, self.socket.input.filled()) {
+            self.link(cx, server)?;
+        } else {
+            let is_session = self.session.mode() == PoolingMode::Session;
+            let request = self.read_request(if is_session { Binding::Session } else { Binding::None });
+            let step = self.decide(|reader, view, positions| reader.begin(request, view, positions));
+            self.follow(cx, step.unwrap_or(Step::Any))?;
+        }
         // A connection to the primary needs a lease of its own term.
         let is_on_primary = self.server.as_ref().is_some_and(|server| server.was_primary);
         Ok(self.waiting.is_none() && (!is_on_primary || self.check_lease(cx)?))
@@ -267,7 +275,8 @@ impl Client {
             routing.reason = Some(reason);
         }
         let (request, routing) = (self.pool.route_request.get(), self.ctx.pooler.routing.borrow());
-        let own = routing.primary_for(request).filter(|primary| routing.admits(request, primary)).cloned();
+        let own =
+            routing.primary_for(request).filter(|primary| self.pool.can_use(&routing, primary)).cloned();
         let has_candidates = !routing.candidates(request).is_empty();
         drop(routing);
         match own {

@@ -45,7 +45,7 @@ impl Client {
         let pooler = &self.ctx.pooler;
         if self.leaving
             || self.pool.paused.get()
-            || pooler.routing.borrow().holds(self.pool.route_request.get())
+            || pooler.routing.borrow().holds(server.slot.pool.route_request.get())
         {
             return true;
         }

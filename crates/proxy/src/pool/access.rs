@@ -5,7 +5,7 @@
 //! decides when to check again, when to refuse new clients and when to replace the pool's connections.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use os::sync::Mutex;
@@ -19,6 +19,7 @@ const VALID_FOR: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_millis(250);
 /// The maximum number of servers for which a `SessionFingerprint` is cached.
 const SERVERS_MAX: usize = 256;
+const FRESH_READS_VALUES: [Option<bool>; 3] = [None, Some(false), Some(true)];
 
 /// The catalog values that determine the initial state of a session. Connections are interchangeable while
 /// these stay the same.
@@ -56,6 +57,8 @@ pub(crate) struct AccessCache {
     generation: AtomicU64,
     /// Whether a catalog check is waiting for a free connection to run on.
     requested: AtomicBool,
+    /// The index in `FRESH_READS_VALUES` of the greatest value in `AccessState::fresh_reads`.
+    fresh_reads: AtomicU8,
     state: Mutex<AccessState>,
 }
 
@@ -64,6 +67,8 @@ struct AccessState {
     /// The last fingerprint read from each server address. They are kept apart because a standby sees a
     /// change later than the primary.
     fingerprints: BTreeMap<String, SessionFingerprint>,
+    /// The value of `tanist.fresh_reads` at the last login to each server.
+    fresh_reads: BTreeMap<String, Option<bool>>,
     denial: Option<ConnectError>,
     /// When the last check ended.
     checked: Option<Instant>,
@@ -142,6 +147,7 @@ impl AccessCache {
         }
         if state.fingerprints.len() >= SERVERS_MAX {
             state.fingerprints.clear();
+            state.fresh_reads.clear();
         }
         // Ignore a fingerprint read on a connection whose role was dropped: it would not describe a new role
         // of the same name.
@@ -149,6 +155,20 @@ impl AccessCache {
             state.fingerprints.insert(address.to_string(), snapshot.fingerprint);
         }
         changed
+    }
+
+    /// The value of `tanist.fresh_reads` that `ALTER ROLE` or `ALTER DATABASE` sets. If the servers differ, `on` wins,
+    /// because a standby that lags does not know of it yet.
+    #[inline]
+    pub fn fresh_reads(&self) -> Option<bool> {
+        *FRESH_READS_VALUES.get(usize::from(self.fresh_reads.load(Ordering::Relaxed)))?
+    }
+
+    pub fn record_fresh_reads(&self, address: &str, value: Option<bool>) {
+        let mut state = self.state.lock();
+        state.fresh_reads.insert(address.to_string(), value);
+        let greatest = state.fresh_reads.values().flatten().max();
+        self.fresh_reads.store(greatest.map_or(0, |is_on| 1 + u8::from(*is_on)), Ordering::Relaxed);
     }
 
     /// Marks all of the pool's current connections for replacement, by starting a new generation.
@@ -173,6 +193,7 @@ impl AccessCache {
 
     fn next_generation(&self, state: &mut AccessState) {
         state.fingerprints.clear();
+        state.fresh_reads.clear();
         self.generation.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -182,6 +203,17 @@ mod tests {
     use super::*;
 
     const NOTHING: LoginCheck = LoginCheck { start: false, wait_until: None };
+
+    #[test]
+    fn lagging_standby_does_not_turn_fresh_reads_off() {
+        let cache = AccessCache::default();
+        cache.record_fresh_reads("current", Some(true));
+        cache.record_fresh_reads("lagging", None);
+        assert_eq!(cache.fresh_reads(), Some(true));
+        cache.retire();
+        cache.record_fresh_reads("lagging", Some(false));
+        assert_eq!(cache.fresh_reads(), Some(false));
+    }
 
     fn reading(session: &str) -> CatalogSnapshot {
         CatalogSnapshot {

@@ -8,8 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use os::sync::Mutex;
 
-use super::shared::SharedPool;
-
 #[derive(Debug, Default)]
 pub struct Exports {
     /// One address for each exporting transaction, oldest first.
@@ -28,26 +26,26 @@ impl Exports {
 
 /// Registers an export until it is dropped.
 pub struct Export {
-    share: Arc<SharedPool>,
+    exports: Arc<Exports>,
     address: String,
 }
 
 impl Export {
     #[cold]
-    pub fn new(share: &Arc<SharedPool>, address: &str) -> Self {
-        let mut servers = share.exports.servers.lock();
+    pub fn new(exports: &Arc<Exports>, address: &str) -> Self {
+        let mut servers = exports.servers.lock();
         servers.push(address.to_string());
-        share.exports.is_open.store(true, Ordering::Relaxed);
-        Self { share: share.clone(), address: address.to_string() }
+        exports.is_open.store(true, Ordering::Relaxed);
+        Self { exports: exports.clone(), address: address.to_string() }
     }
 }
 
 impl Drop for Export {
     fn drop(&mut self) {
-        let mut servers = self.share.exports.servers.lock();
+        let mut servers = self.exports.servers.lock();
         if let Some(at) = servers.iter().position(|address| *address == self.address) {
             servers.remove(at);
         }
-        self.share.exports.is_open.store(!servers.is_empty(), Ordering::Relaxed);
+        self.exports.is_open.store(!servers.is_empty(), Ordering::Relaxed);
     }
 }

@@ -59,21 +59,31 @@ impl Pool {
         }
     }
 
-    /// Takes the connection that is reserved for this client, ahead of the queue, unless `request` begins new work.
+    /// Takes the connection that is reserved for this client, or else any, if that needs no wait.
     #[inline]
     pub fn try_get_for(self: &Rc<Self>, session: &Session, request: &[u8]) -> Option<Box<PooledServer>> {
-        if self.idle.has_reserved_for(session) {
-            let reserved = match session.follows_up_on_insert(request) {
-                FollowUp::Likely if self.awaits_last_value() => self.take_reserved_despite_hold(session),
-                FollowUp::Likely | FollowUp::Possible => self.take_idle(Some(session)),
-                FollowUp::No => None,
-            };
-            if reserved.is_some() {
-                return reserved;
-            }
+        self.take_reserved_for(session, request).or_else(|| self.try_get(Some(session)))
+    }
+
+    /// Takes the connection that is reserved for this client, ahead of the queue, unless `request` begins new work.
+    #[inline]
+    pub fn take_reserved_for(
+        self: &Rc<Self>,
+        session: &Session,
+        request: &[u8],
+    ) -> Option<Box<PooledServer>> {
+        if !self.idle.has_reserved_for(session) {
+            return None;
+        }
+        let reserved = match session.follows_up_on_insert(request) {
+            FollowUp::Likely if self.awaits_last_value() => self.take_reserved_despite_hold(session),
+            FollowUp::Likely | FollowUp::Possible => self.take_idle(Some(session)),
+            FollowUp::No => None,
+        };
+        if reserved.is_none() {
             self.end_reservation(session);
         }
-        self.try_get(Some(session))
+        reserved
     }
 
     /// Whether a switchover should wait, because a client is about to ask for a value that only the old primary has.

@@ -155,13 +155,14 @@ impl Pool {
             server.backend.has_login_trigger = catalogs.has_login_trigger;
             server.backend.default_resolve_autocommit = catalogs.resolve_autocommit;
             server.backend.instance = catalogs.instance;
-            self.share.set_fresh_reads(catalogs.fresh_reads);
             server.backend.may_release_all = catalogs.may_unlock_all;
             server.backend.default_role.clone_from(&catalogs.current_role);
             server.usage_percent = catalogs.usage_percent;
         }
         if rows.is_some() {
+            let fresh_reads = catalogs.as_ref().and_then(|catalogs| catalogs.fresh_reads);
             self.record(ctx, generation, &server.address, catalogs);
+            self.share.access.record_fresh_reads(&server.address, fresh_reads);
         }
         Ok(is_over)
     }

@@ -9,6 +9,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use cluster::Time;
 use route::read_after::position as parse_lsn;
 use route::reader::{Position, Positions};
 use tokio::sync::Notify;
@@ -46,6 +47,8 @@ const FLUSH: &str = "SELECT pg_logical_emit_message(true, 'tanist', '')";
 pub struct PositionQueries {
     pub known: RefCell<Positions<Rc<str>>>,
     pub queries: Cell<u64>,
+    /// When the routing table last had a primary, if it has none now.
+    pub primary_lost_at: Cell<Time>,
     /// The clients that wait for an answer, by ID.
     readers: RefCell<BTreeMap<u32, Rc<ClientControl>>>,
     tasks: RefCell<BTreeMap<Rc<str>, Rc<Task>>>,

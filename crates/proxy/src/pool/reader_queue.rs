@@ -55,7 +55,14 @@ impl Pool {
     pub(super) fn server_to_publish(&self, ctx: &PoolContext) -> Option<Rc<str>> {
         let first = self.waiters.borrow().front()?.clone();
         let address = self.server_of(&ctx.routing.borrow(), &first)?;
-        if first.since.elapsed() >= PATIENCE || self.lacks_room_at(&address) { None } else { Some(address) }
+        let is_starving = first.since.elapsed() >= PATIENCE || self.share.distribution.count(&address) == 0;
+        if is_starving && self.needs_replacement() { None } else { Some(address) }
+    }
+
+    /// Whether a new connection can only take the place of another, and none is being opened.
+    fn needs_replacement(&self) -> bool {
+        let is_full = self.share.taken() >= self.slots() || self.ticket.waits_at.get().is_some();
+        is_full && self.opening.get() == 0
     }
 
     pub(super) fn assign_to_readers(&self, ctx: &PoolContext) {
@@ -96,19 +103,19 @@ impl Pool {
     /// Whether an idle connection to another server should make room for the first waiter.
     fn is_starving_first(&self, ctx: &PoolContext) -> bool {
         let (routing, waiters) = (ctx.routing.borrow(), self.waiters.borrow());
-        let Some(first) = waiters.front().filter(|_| self.idle.count() > 0 && self.opening.get() == 0) else {
+        let Some(first) = waiters.front().filter(|_| self.idle.count() > 0 && self.needs_replacement())
+        else {
             return false;
         };
         let Some(address) = self.server_of(&routing, first) else { return false };
         if self.idle.has_one_at(&address) || self.backoff.has_failed(&address) {
             return false;
         }
-        let is_full = self.share.taken() >= self.slots() || self.ticket.waits_at.get().is_some();
         let rival = waiters
             .iter()
-            .find(|waiter| self.server_of(&routing, waiter).is_none_or(|other| other != address));
+            .find(|waiter| self.server_of(&routing, waiter).is_none_or(|other| self.idle.has_one_at(&other)));
         let rival_since = rival.map_or_else(Instant::now, |rival| rival.since);
-        is_full && (self.share.distribution.count(&address) == 0 || first.since + PATIENCE <= rival_since)
+        self.share.distribution.count(&address) == 0 || first.since + PATIENCE <= rival_since
     }
 
     #[inline]

@@ -5,7 +5,7 @@
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cluster::Time;
@@ -25,7 +25,6 @@ pub const FAIR_WITHIN: Duration = Duration::from_millis(5);
 
 const NO_WAITER: u64 = 0;
 const ANY_SERVER: u64 = 0;
-const UNSET: i8 = -1;
 
 #[derive(Debug)]
 pub struct SharedPool {
@@ -36,9 +35,7 @@ pub struct SharedPool {
     pub(crate) credential: Mutex<PoolCredential>,
     pub(crate) terminations: Terminations,
     pub distribution: ConnectionDistribution,
-    pub(crate) exports: Exports,
-    /// The value of `tanist.fresh_reads` that `ALTER ROLE` or `ALTER DATABASE` sets.
-    fresh_reads: AtomicI8,
+    pub(crate) exports: Arc<Exports>,
     /// How many more inserts may reserve their connection before any client has asked for a value.
     pub(super) trial_reservations: AtomicUsize,
     /// A client has called `lastval` or `currval` after its transaction.
@@ -115,8 +112,7 @@ impl SharedPool {
             credential: Mutex::default(),
             terminations: Terminations::default(),
             distribution: ConnectionDistribution::default(),
-            exports: Exports::default(),
-            fresh_reads: AtomicI8::new(UNSET),
+            exports: Arc::default(),
             trial_reservations: AtomicUsize::new(size.min(50) * 2),
             reads_last_values: AtomicBool::new(false),
             size: AtomicUsize::new(size.max(1)),
@@ -131,18 +127,6 @@ impl SharedPool {
     #[must_use]
     pub fn size(&self) -> usize {
         self.size.load(Ordering::Relaxed)
-    }
-
-    #[inline]
-    pub fn fresh_reads(&self) -> Option<bool> {
-        match self.fresh_reads.load(Ordering::Relaxed) {
-            UNSET => None,
-            value => Some(value != 0),
-        }
-    }
-
-    pub fn set_fresh_reads(&self, value: Option<bool>) {
-        self.fresh_reads.store(value.map_or(UNSET, i8::from), Ordering::Relaxed);
     }
 
     /// The size, plus the connections that do not count toward it because they are pinned.

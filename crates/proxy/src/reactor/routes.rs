@@ -78,6 +78,9 @@ impl Reactor {
             if old.primary != new.primary || old.holding != new.holding || old.term != new.term {
                 tracing::info!(term = new.term, primary = ?new.primary, holding = new.holding, "routes");
             }
+            if old.primary.is_some() {
+                self.pooler.positions.primary_lost_at.set(crate::server::credential::now());
+            }
             if old.primary != new.primary && new.primary.is_some() {
                 self.frontend.cut_off.set(None);
             }

@@ -3,11 +3,13 @@
 use std::time::Instant;
 
 use api::routes::Routes;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use tokio_postgres::Client;
 
 use crate::cluster::{TestCluster, member};
 use crate::follow::NAMES;
-use crate::harness::{Postgres, WAIT_TIMEOUT, connect, refused, run_test, table, wait_until};
+use crate::harness::{Postgres, WAIT_TIMEOUT, connect, raw, refused, run_test, table, wait_until};
 use crate::reads::connect_with_options;
 
 const FRESH: &str = "-c tanist.fresh_reads=on";
@@ -244,6 +246,50 @@ fn fresh_reads_hold_for_pipelines_and_pinned_clients_and_need_a_lease() {
         wait_until(&counter.cluster.console().await, "show routes", |t| t.rows[0][0].as_deref() == Some("5"))
             .await;
         assert_eq!(refused(&reader, "TABLE counter").await.0, "57P03");
+    });
+}
+
+/// Sends `request`, and returns the reply up to `end`.
+async fn exchange(socket: &mut TcpStream, request: &[u8], end: &[u8]) -> String {
+    socket.write_all(request).await.unwrap();
+    let mut reply = Vec::new();
+    while !reply.ends_with(end) {
+        reply.push(socket.read_u8().await.unwrap());
+    }
+    String::from_utf8_lossy(&reply).into_owned()
+}
+
+#[test]
+fn fresh_read_that_was_prepared_without_a_sync_waits_when_it_is_executed() {
+    const FLUSH: &[u8] = b"H\0\0\0\x04";
+    const BIND_EXECUTE_SYNC: &[u8] = b"B\0\0\0\x0c\0\0\0\0\0\0\0\0E\0\0\0\x09\0\0\0\0\0S\0\0\0\x04";
+    test_support::require_postgres!(14);
+    run_test(async {
+        let lines = "pool.fresh_reads = true\npool.fresh_reads_wait_s = 5\npool.read_after_timeout_s = 0.5";
+        let mut counter = Counter::open(lines).await;
+        let mut socket = raw(counter.cluster.read, "postgres", "postgres").await;
+        let mut prepare = Vec::new();
+        wire::front::parse(&mut prepare, b"", b"SELECT 'n=' || n || pg_is_in_recovery() FROM counter\0\0\0");
+        prepare.extend(FLUSH);
+        let begun = Instant::now();
+        loop {
+            exchange(&mut socket, &prepare, b"1\0\0\0\x04").await;
+            counter.increment().await;
+            let reply = exchange(&mut socket, BIND_EXECUTE_SYNC, b"Z\0\0\0\x05I").await;
+            if reply.contains(&format!("n={}true", counter.value)) {
+                break;
+            }
+            let is_allowed =
+                reply.contains(&format!("n={}false", counter.value)) || reply.contains("TAN0866");
+            assert!(is_allowed && begun.elapsed() < WAIT_TIMEOUT, "{reply}");
+        }
+        exchange(&mut socket, &prepare, b"1\0\0\0\x04").await;
+        for standby in [1, 2] {
+            counter.pause(standby).await;
+        }
+        counter.increment().await;
+        let reply = exchange(&mut socket, BIND_EXECUTE_SYNC, b"Z\0\0\0\x05I").await;
+        assert!(reply.contains("TAN0866") || reply.contains(&format!("n={}false", counter.value)), "{reply}");
     });
 }
 

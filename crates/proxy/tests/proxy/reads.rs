@@ -330,7 +330,7 @@ fn writers_reuse_warm_connections_after_a_promotion() {
 
 #[test]
 fn reader_finishes_its_transaction_on_a_promoted_standby_then_moves_to_another_standby() {
-    test_support::require_postgres!(12);
+    test_support::require_postgres!(13);
     run_test(async {
         let mut cluster = TestCluster::open("", |_| {}).await;
         let (writer, reader) = (cluster.client(cluster.write).await, cluster.client(cluster.read).await);
@@ -340,13 +340,20 @@ fn reader_finishes_its_transaction_on_a_promoted_standby_then_moves_to_another_s
         assert!(in_recovery().await);
         let promoted = cluster.at(&reader).await;
         let direct = cluster.servers[promoted].wait_until_client().await;
+        // The reader can move only to a standby that receives the WAL of the promoted server.
+        let other = cluster.servers[3 - promoted].wait_until_client().await;
+        let upstream = format!("host=127.0.0.1 port={} user=postgres", cluster.servers[promoted].port);
+        other.batch_execute(&format!("ALTER SYSTEM SET primary_conninfo = '{upstream}'")).await.unwrap();
+        other.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+        let streaming = "SELECT pid FROM pg_stat_replication WHERE state = 'streaming'";
+        wait_until(&direct, streaming, |t| !t.rows.is_empty()).await;
         direct.query_one("SELECT pg_promote(true, 60)", &[]).await.unwrap();
         cluster.announce_leader(5, promoted, |_| {});
         cluster.wait_until_at(&writer, &[promoted]).await;
 
         assert!(!in_recovery().await);
         reader.batch_execute("COMMIT").await.unwrap();
-        assert_ne!(cluster.at(&reader).await, promoted);
+        cluster.wait_until_at(&reader, &[3 - promoted]).await;
     });
 }
 

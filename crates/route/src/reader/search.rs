@@ -11,7 +11,7 @@ use super::{Home, Reason, Request, Servers};
 
 /// How long a server may take to answer, including a login. The wait for replay is counted separately.
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);
-/// How long a reader waits for a primary if it cannot continue without one.
+/// For this long after the loss of the primary, readers that cannot continue without one wait for the next.
 const STRANDED_AFTER: Duration = Duration::from_secs(10);
 /// The longest that replay may stand still before the primary is made to flush its WAL.
 const FLUSH_AFTER_MAX: Duration = Duration::from_millis(8);
@@ -85,7 +85,8 @@ impl<S: Clone + Ord> Search<S> {
         let progress = self.advance(servers, positions, now);
         let needs_primary = matches!(self.purpose, Purpose::Leave | Purpose::Pinned);
         let has_failed = matches!(progress, Progress::Failed(Reason::Lag | Reason::NoPosition));
-        if has_failed && needs_primary && !self.has_primary && now.since(self.began) < STRANDED_AFTER {
+        let is_expected = now.since(self.began.min(servers.primary_lost_at())) < STRANDED_AFTER;
+        if has_failed && needs_primary && !self.has_primary && is_expected {
             self.begin_stage(None, positions, now);
             return Progress::Waiting;
         }
@@ -123,7 +124,11 @@ impl<S: Clone + Ord> Search<S> {
 
     /// Whether the reader has an alternative that costs little.
     fn is_optional(&self) -> bool {
-        matches!(self.purpose, Purpose::Fresh | Purpose::Return | Purpose::Balance | Purpose::Import)
+        match self.purpose {
+            Purpose::Fresh | Purpose::Return | Purpose::Balance => true,
+            Purpose::Import => !self.request.is_fresh,
+            Purpose::Pinned | Purpose::Stay | Purpose::Leave => false,
+        }
     }
 
     fn patience(&self) -> Duration {
@@ -208,14 +213,15 @@ impl<S: Clone + Ord> Search<S> {
         now: Time,
     ) -> Progress<S> {
         let patience = self.patience();
+        let pinned_to = match self.home {
+            Home::Standby(_, instance) if self.purpose == Purpose::Pinned => Some(instance),
+            _ => None,
+        };
         let Some(goal) = &mut self.goal else { return Progress::Waiting };
         let ready = standbys.iter().filter_map(|standby| {
             let position = positions.get(standby)?;
-            if !position.is_primary && position.reached >= goal.lsn {
-                Some((standby, position.instance))
-            } else {
-                None
-            }
+            let is_usable = !position.is_primary && pinned_to.is_none_or(|own| own == position.instance);
+            if is_usable && position.reached >= goal.lsn { Some((standby, position.instance)) } else { None }
         });
         if let Some((standby, instance)) = ready.min_by_key(|(standby, _)| servers.rank(standby)) {
             return Progress::Found(standby.clone(), instance);

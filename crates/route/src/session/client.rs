@@ -275,6 +275,13 @@ impl Session {
         }
     }
 
+    /// Whether `buf` begins to execute a statement in a batch that has so far only been prepared and answered.
+    #[must_use]
+    pub fn binds_described(&self, buf: &[u8]) -> bool {
+        let binds = !self.from_client.is_mid_message() && buf.first() == Some(&front::BIND);
+        binds && self.pipeline.is_open() && self.pending_replies.is_empty() && self.has_only_prepared()
+    }
+
     fn has_only_prepared(&self) -> bool {
         self.transaction == TransactionStatus::Idle
             && !self.progress.has_failed()

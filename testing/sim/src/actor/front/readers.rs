@@ -47,6 +47,10 @@ impl Servers for Table {
         self.primary.as_ref()
     }
 
+    fn primary_lost_at(&self) -> Time {
+        self.now
+    }
+
     fn has_lease(&self) -> bool {
         self.has_lease
     }
