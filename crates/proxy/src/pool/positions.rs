@@ -103,7 +103,10 @@ async fn run(ctx: Rc<PoolContext>, address: Rc<str>, task: Rc<Task>) {
     let mut link = Link { ctx: ctx.clone(), pool: task.pool.clone(), address, open: None, failed_at: None };
     let mut pause = Duration::ZERO;
     let mut flushed_at: Option<Instant> = None;
-    while task.needed_at.get().elapsed() < IDLE_LIMIT {
+    // After a failure, the next attempt may be made with another pool's role.
+    while task.needed_at.get().elapsed() < IDLE_LIMIT
+        && link.failed_at.is_none_or(|at| at.elapsed() < RETRY_AFTER)
+    {
         let is_primary = ctx.routing.borrow().primary.as_ref() == Some(&link.address);
         let needs_flush = is_primary && queries.known.borrow().needs_flush();
         if needs_flush && flushed_at.is_none_or(|at| at.elapsed() >= FLUSH_INTERVAL) {
@@ -113,8 +116,9 @@ async fn run(ctx: Rc<PoolContext>, address: Rc<str>, task: Rc<Task>) {
         }
         if !queries.known.borrow_mut().begin_query(&link.address) {
             let idle_since = Instant::now();
+            let has_timer = needs_flush || link.failed_at.is_some();
             let _ =
-                timeout(if needs_flush { FLUSH_INTERVAL } else { IDLE_LIMIT / 3 }, task.has_work.notified())
+                timeout(if has_timer { FLUSH_INTERVAL } else { IDLE_LIMIT / 3 }, task.has_work.notified())
                     .await;
             if idle_since.elapsed() > PAUSES.1 {
                 pause = Duration::ZERO;
@@ -165,7 +169,7 @@ impl Link {
     /// Returns the first value of the result.
     async fn query(&mut self, text: &str) -> Option<String> {
         self.open.take_if(|(server, _)| !server.is_alive() || self.pool.is_unwanted(server));
-        if self.open.is_none() && self.failed_at.is_some_and(|at| at.elapsed() < RETRY_AFTER) {
+        if self.failed_at.is_some() {
             return None;
         }
         let answer = timeout(REPLY_LIMIT, self.try_query(text)).await;
