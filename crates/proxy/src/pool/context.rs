@@ -10,7 +10,7 @@ use route::scheduler::{Limits, Scheduler};
 
 use super::global::GlobalPools;
 use super::load::ServerLoads;
-use super::positions::PositionQueries;
+use super::position_waits::PositionQueries;
 use super::server_info::ServerInfo;
 use super::{Pool, PoolKey};
 use crate::base::mailbox::Mailboxes;

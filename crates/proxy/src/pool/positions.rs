@@ -3,23 +3,20 @@
 //! A thread has one connection to each server for them. It is outside the pools, so that a full pool delays no query,
 //! and has the role and database of the pool that needed it first.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use cluster::Time;
 use route::read_after::position as parse_lsn;
-use route::reader::{Position, Positions};
+use route::reader::Position;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::Pool;
 use super::context::PoolContext;
 use super::pooled::PooledServer;
+use super::position_waits::Task;
 use super::warm::open_uncounted;
-use crate::base::control::{ClientControl, ClientSignal};
 use crate::base::stats::count;
 use crate::server::credential::now;
 
@@ -42,40 +39,6 @@ const POSITION: &str = "SELECT CASE WHEN pg_is_in_recovery() \
     ELSE concat_ws(' ', 'primary', pg_current_wal_flush_lsn(), pg_current_wal_insert_lsn()) END";
 /// The WAL of an open transaction reaches the standbys only with the next commit that writes WAL itself.
 const FLUSH: &str = "SELECT pg_logical_emit_message(true, 'tanist', '')";
-
-#[derive(Default)]
-pub struct PositionQueries {
-    pub known: RefCell<Positions<Rc<str>>>,
-    pub queries: Cell<u64>,
-    /// When the routing table last had a primary, if it has none now.
-    pub primary_lost_at: Cell<Time>,
-    /// The clients that wait for an answer, by ID.
-    readers: RefCell<BTreeMap<u32, Rc<ClientControl>>>,
-    tasks: RefCell<BTreeMap<Rc<str>, Rc<Task>>>,
-}
-
-/// The handle of the task that queries one server.
-struct Task {
-    pool: Rc<Pool>,
-    /// The tick in which that pool last needed a position.
-    needed_at: Cell<Instant>,
-    has_work: Notify,
-}
-
-impl PositionQueries {
-    /// Registers client `id` to be woken by the next answer or tick.
-    pub fn wait(&self, id: u32, control: &Rc<ClientControl>) {
-        self.readers.borrow_mut().insert(id, control.clone());
-    }
-
-    pub fn waiting(&self) -> usize {
-        self.readers.borrow().len()
-    }
-
-    pub(super) fn wake_readers(&self) {
-        self.readers.take().values().for_each(|control| control.give(ClientSignal::Wake));
-    }
-}
 
 impl Pool {
     /// Starts the queries that one of this pool's readers has asked for.
