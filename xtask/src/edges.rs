@@ -9,6 +9,7 @@ pub const EDGES: &[(&str, &[&str])] = &[
     ("cluster", &[]),
     ("failover", &["cluster"]),
     ("checker", &["cluster"]),
+    ("verify", &["cluster"]),
     ("consensus", &[]),
     ("wire", &[]),
     ("route", &["wire", "cluster"]),
@@ -23,14 +24,14 @@ pub const EDGES: &[(&str, &[&str])] = &[
     ("peers", &["os", "text-file", "cluster"]),
     ("guard", &["test-support", "os"]),
     ("wal", &["os", "cluster"]),
-    ("postgres", &["test-support", "guard", "wal", "wire", "os", "text-file", "cluster"]),
+    ("postgres", &["test-support", "guard", "wal", "verify", "wire", "os", "text-file", "cluster"]),
     ("backup", &["test-support", "postgres", "guard", "wal", "os", "text-file", "failover", "cluster"]),
     ("rds", &["text-file", "cluster"]),
     ("integrations", &["cluster", "route", "reference-page"]),
     ("store", &["test-support", "http-client", "consensus", "peers", "text-file", "cluster"]),
     // Programs.
     ("doctor", &["assess", "api", "cluster"]),
-    ("agent", &["assess", "failover", "store", "peers", "postgres", "guard", "wal", "os", "api", "backup", "doctor",
+    ("agent", &["assess", "failover", "verify", "store", "peers", "postgres", "guard", "wal", "os", "api", "backup", "doctor",
         "host-config", "text-file", "cluster", "reference-page"]),
     ("api-server", &["agent", "assess", "failover", "store", "peers", "postgres", "guard", "os", "api", "host-config",
         "text-file", "cluster"]),
@@ -58,7 +59,7 @@ pub const EDGES: &[(&str, &[&str])] = &[
 ];
 
 /// Crates in which the compiler keeps clocks and sockets out (`no_std`).
-pub const PURE_CRATES: &[&str] = &["cluster", "failover", "route", "wire", "checker"];
+pub const PURE_CRATES: &[&str] = &["cluster", "failover", "route", "wire", "checker", "verify"];
 
 /// The workspace crates that crate `name` may depend on, or `None` if it is not in `EDGES`.
 pub fn allowed(name: &str) -> Option<&'static [&'static str]> {

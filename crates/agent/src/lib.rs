@@ -25,7 +25,7 @@
 //! | `actions`, `membership` | the controller's actions; joining and leaving the cluster |
 //! | `security`, `standby_cluster` | certificates and secrets; the link to a source cluster |
 //! | `cutovers` | the background work of major upgrades and restores in place |
-//! | `backups` | archiving, backups and restore tests |
+//! | `backups`, `verification` | archiving, backups and restore tests; comparing the members' data |
 //! | `telemetry`, `wal_witness` | metrics, traces and logs; the WAL that a witness keeps |
 //! | `rpc`, `wal_transfer` | calls to other agents; WAL from other agents |
 //! | `monitor`, `settings` | probes; applying settings |
@@ -50,6 +50,7 @@ pub mod settings;
 pub mod standby_cluster;
 pub mod start;
 pub mod telemetry;
+pub mod verification;
 mod wal_transfer;
 mod wal_witness;
 

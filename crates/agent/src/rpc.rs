@@ -9,16 +9,20 @@ use std::time::Duration;
 use api::proxies::ProxyStatus;
 use api::proxies::clients::{ClientFilter, ClientQuestion};
 use api::upgrade::UpgradeBody;
+use api::verification::VerifyBody;
 use bytes::Bytes;
 use cluster::backup::{BackupSettings, Job};
 use cluster::epoch::UpgradePlan;
+use cluster::report::Damage;
 use cluster::standby_cluster::Source;
-use cluster::{NodeId, Settings};
+use cluster::{Lsn, NodeId, Settings};
 use peers::Peers;
 use postgres::upgrade_check::Needs;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use verify::commit_status::Finished;
+use verify::files::{Directory, Extent, FileId};
 
 use crate::base::context::AgentContext;
 use crate::secret_rotation::state::{KnownSecrets, SecretSet, SecretsState, SetDigest};
@@ -88,6 +92,7 @@ pub enum PeerCall {
     Backup(BackupCall),
     Cutover(CutoverCall),
     Clients(ClientsCall),
+    Verify(VerifyCall),
     /// Stop trusting this CA, which the member does not use. Returns `true`.
     WithdrawCa(Fingerprint),
     /// Wraps `call`. The receiver refuses it if the operation step that began at `step_revision` has ended.
@@ -119,6 +124,48 @@ pub enum BackupCall {
     PlanRestore(api::backups::RestoreBody),
     /// Checks that a restored database fits beside the current one. Returns `null`, or an error with its code.
     CheckRoom { bytes: u64 },
+}
+
+/// A call about a verification. Those that return nothing else return `null`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum VerifyCall {
+    /// Returns a list of `Directory`.
+    Directories,
+    /// Returns a `verify::files::Listing`.
+    List {
+        directory: Directory,
+        from: FileId,
+    },
+    /// Returns a `Finished`, or `null`.
+    Finished,
+    /// Returns a `verify::compare::Reading`. A standby first waits until it has replayed `after`.
+    Read {
+        directory: Directory,
+        extents: Vec<Extent>,
+        finished: Finished,
+        after: Option<Lsn>,
+    },
+    /// Asks the primary why these files are as `short` as listed. Returns a relation for which its WAL from `since` on
+    /// has no reason, or `null`.
+    Explain {
+        directory: Directory,
+        short: Vec<(FileId, Option<u32>)>,
+        since: Lsn,
+    },
+    /// Tells the receiver that its copy is damaged.
+    Record(Damage),
+    /// Tells the receiver that the relation of this damaged file no longer exists.
+    Forget(String),
+    /// Returns the receiver's list of `Damage`.
+    Damage,
+    /// Tells the receiver how far the verification has come.
+    Follow(Box<verify::run::Run>),
+    Start(VerifyBody),
+    /// Returns whether a verification was running.
+    Cancel,
+    /// Returns an `api::verification::Verification`, or `null`.
+    Show,
 }
 
 /// A call for `tanist clients`.
@@ -263,7 +310,7 @@ pub enum StorageCall {
     /// Reads these pages slowly into the receiver's spare memory. Returns whether it had room for them.
     PrefetchPages(postgres::warming::PrefetchRequest),
     /// Completes a restartpoint at the checkpoint record in this position. Returns `null`.
-    Restartpoint(cluster::Lsn),
+    Restartpoint(Lsn),
 }
 
 /// Identifies a CA.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use api::status::EtcdStatus;
 use cluster::command::{Change, Command};
-use cluster::report::Report;
+use cluster::report::{CopyCondition, Damage, Report};
 use cluster::{ClusterState, Durability, MemberId, NodeId, Time};
 use failover::pace::{Pace, TICK};
 use failover::{Controller, ControllerEvent, Effects, fencing};
@@ -202,6 +202,18 @@ impl Agent {
             server.cannot_serve.clone_from(&fitness.cannot_serve);
             server.sorts_differently = fitness.sorts_differently;
             server.cannot_lead = fitness.cannot_lead;
+            let state = self.context.view.state();
+            let copy = self
+                .context
+                .shared
+                .inbox
+                .ledger
+                .lock()
+                .condition(&self.me, &state.settings.accepted_problems);
+            if copy.is_damaged {
+                server.cannot_serve.get_or_insert_with(|| Damage::CANNOT_SERVE.into());
+            }
+            server.copy = if copy == CopyCondition::default() { None } else { Some(Box::new(copy)) };
         }
         let effects = self.controller.step(clock::now(), clock::unix_ms(), event);
         self.carry_out(effects, channels);

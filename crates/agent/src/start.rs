@@ -49,6 +49,7 @@ use crate::settings;
 use crate::settings::proxy::{self, ProxySettingsCheck};
 use crate::standby_cluster::StandbyCluster;
 use crate::telemetry::{history_log, incidents, proxy_errors, traces};
+use crate::verification;
 use crate::wal_witness::receiver::WalWitness;
 use crate::wal_witness::retention;
 use crate::{backups, notifications};
@@ -105,6 +106,7 @@ pub async fn assemble(
     let (events_tx, events) = mpsc::unbounded_channel();
     let shared = Arc::new(SharedSnapshot::default());
     shared.set_subscribers(subscribers.clone());
+    *shared.inbox.ledger.lock() = verification::ledger::load(&config);
     let (store, inbox, durable_state) = open_or_join(&config, &peers, &local.site().guard).await?;
     let view = ClusterView::new(config.name.clone());
     let context = Arc::new(AgentContext { config, store, local, peers, shared, runtime });
@@ -227,6 +229,9 @@ fn spawn_sync_tasks(dispatcher: &Dispatcher, events: &mpsc::UnboundedSender<Cont
         let me = &config.name;
         runtime.spawn(settings::keep_applied(local.clone(), shared.clone(), store.clone(), me.clone()));
         runtime.spawn(backups::start(dispatcher.backups.clone()));
+        runtime.spawn(verification::coordinator::run(dispatcher.context.clone()));
+        runtime.spawn(verification::coordinator::watch_sizes(dispatcher.context.clone()));
+        runtime.spawn(verification::ledger::keep(dispatcher.context.clone()));
         runtime.spawn(cutovers::jobs::run(dispatcher.cutovers.clone()));
         runtime.spawn(cutovers::leftovers::run(dispatcher.cutovers.clone()));
         runtime.spawn(cutovers::lost_slots::run(dispatcher.context.clone()));

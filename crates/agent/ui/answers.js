@@ -89,6 +89,13 @@ function drawBackups(backups, now) {
   });
 }
 
+function drawVerified(members, now) {
+  const copies = members.filter((m) => !m.role.endsWith("witness"));
+  const age = (m) => `${m.name} ${m.verified_ms ? `${lasted(Math.max(0, now - m.verified_ms))} ago` : "never"}`;
+  by("verified").hidden = !copies.some((m) => m.verified_ms);
+  say(by("verified"), `Last verification of the data: ${copies.map(age).join(", ")}.`);
+}
+
 function drawDrill(drill, now) {
   const at = by("drill");
   at.hidden = !drill;
@@ -138,5 +145,6 @@ export function drawAnswers(state, now) {
     el("li", {}, el("b", {}, sentence(p.what)), " ", sentence(p.do), " ", el("code", {}, p.code)),
   );
   drawBackups(state.status?.backups, now);
+  drawVerified(state.status?.members ?? [], now);
   drawDrill(state.drill, now);
 }

@@ -30,6 +30,7 @@ mod tags;
 mod timeline;
 mod tokens;
 mod upgrade;
+mod verification;
 
 use std::marker::PhantomData;
 
@@ -44,7 +45,7 @@ use self::{
     backups::*, bundle::*, certificates::*, clients::*, diagnostics::*, drill::*, events::*, join_tokens::*,
     members::*, new_store::*, notifications::*, operation_list::*, operations::*, rds::*, restore::*,
     routers::*, secrets::*, session::*, settings::*, site::*, stats::*, status::*, switchover::*, tags::*,
-    tokens::*, upgrade::*,
+    tokens::*, upgrade::*, verification::*,
 };
 use super::ApiState;
 use super::reply::{HttpResult, Reply, Request};

@@ -39,6 +39,7 @@ use crate::settings;
 use crate::standby::{FollowBody, LinkBody, PromoteBody, StandbyLink};
 use crate::status::Status;
 use crate::upgrade::{ExtensionUpdate, StartUpgradeBody, UpgradeBody, UpgradeCheck};
+use crate::verification::{Verification, VerifyBody};
 use AccessRole::{Anonymous, Operator, Reader};
 
 /// The access level that a request has, or that a route requires.
@@ -259,6 +260,13 @@ endpoints! {
     /// Lets a paused restore in place replace the database.
     resume_restore: POST "/v1/restore/resume" (ResumeRestoreBody) -> CommandOutcome;
 
+    /// Starts or resumes a comparison of the members' data.
+    start_verification: POST "/v1/verification" (VerifyBody) -> Verification { access: Operator, is_slow: true };
+    /// Returns the progress or result of the latest verification.
+    show_verification: GET "/v1/verification" -> Verification { access: Reader };
+    /// Cancels the running verification.
+    cancel_verification: DELETE "/v1/verification" -> CommandOutcome { access: Operator };
+
     /// Starts the checks and the rehearsal of a major upgrade. They change nothing.
     check_upgrade: POST "/v1/upgrade/checks" (UpgradeBody) -> UpgradeCheck;
     /// Returns the progress or result of the checks.
@@ -380,7 +388,8 @@ mod tests {
         assert_eq!(
             changes(Operator),
             "test_notification switchover cancel_switchover pause resume reload restart cancel_restart cancel_plan \
-             start_backup hold_backup start_restore_test maintenance search_clients disconnect_clients forget_routers"
+             start_backup hold_backup start_restore_test start_verification cancel_verification maintenance \
+             search_clients disconnect_clients forget_routers"
         );
     }
 

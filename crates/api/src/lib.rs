@@ -22,7 +22,9 @@ pub mod verifier;
 
 pub use client::{Client, ClientError, TlsTrust};
 pub use diagnostics::Diagnostics;
-pub use documents::{diagnostics, failover_readiness, history, operations, proxies, routers, status, units};
+pub use documents::{
+    diagnostics, failover_readiness, history, operations, proxies, routers, status, units, verification,
+};
 pub use failover_readiness::FailoverReadiness;
 pub use node_stats::NodeStats;
 pub use route::routes::{self, Routes};

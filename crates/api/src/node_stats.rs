@@ -66,6 +66,18 @@ pub struct ServerStats {
     pub streams: Vec<ReplicationStats>,
     /// Replication slots on this server.
     pub slots: Vec<SlotStats>,
+    /// The last checksum failure since the server started; null if there was none.
+    #[serde(default)]
+    pub checksum_failure: Option<ChecksumFailure>,
+}
+
+/// A page that did not match its checksum when PostgreSQL read it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ChecksumFailure {
+    /// The database; null for the shared catalogs.
+    pub database: Option<String>,
+    /// The time, in Unix milliseconds.
+    pub at_ms: u64,
 }
 
 /// One row of `pg_stat_replication`.

@@ -1,6 +1,7 @@
 //! The list of the checks behind `status`. Each is a pure function of what was observed.
 
 mod cluster_wide;
+mod damage;
 mod hosts;
 mod members;
 mod proxies;
@@ -33,6 +34,7 @@ const CHECKS: &[Check] = &[
     members::absent,
     members::restarting,
     members::links,
+    damage::problems,
     hosts::reported,
     standby::not_streaming,
     rds::problems,

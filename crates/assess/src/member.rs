@@ -59,6 +59,7 @@ pub(crate) fn describe(observed: &Observed<'_>, node: &NodeId, m: &Member) -> Me
         build: report.map(|r| r.build.clone()).unwrap_or_default(),
         maintenance: m.maintenance,
         store_voter: (!raft_voters.is_empty()).then(|| raft_voters.contains(&m.raft_id)),
+        verified_ms: server.and_then(|s| s.copy.as_ref()?.verified_ms),
         note: notes::description(m, server, upstream),
     }
 }

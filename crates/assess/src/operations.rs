@@ -23,6 +23,11 @@ pub fn running_operations(
             all.push(with_progress(kind.to_string(), step, reports));
         }
     }
+    let verification =
+        with_progress(OperationKind::Verification.to_string(), "comparing the data".into(), reports);
+    if verification.detail.is_some() {
+        all.push(verification);
+    }
     all
 }
 

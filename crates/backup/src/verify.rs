@@ -130,7 +130,7 @@ async fn check(
     }
     let user: String = value(&sql, "SELECT session_user").await?;
     let mut command = process::background(&amcheck, 0, run_as);
-    command.args(["--all", "--install-missing", "--on-error-stop", "--no-password"]);
+    command.args(["--all", "--heapallindexed", "--install-missing", "--on-error-stop", "--no-password"]);
     command.env("PGHOST", node.sockets()).env("PGPORT", Recovery::PORT.to_string());
     command.env("PGUSER", user).env("PGOPTIONS", sql::options(node));
     // Disable this stall check: the server does the work, and the caller monitors its progress.

@@ -64,7 +64,7 @@ pub use policy::{Durability, Promotion, Settings, Timing, redact};
 pub use protocol::election_state::{self, ElectionState};
 pub use protocol::lineage::{self, Lineage};
 pub use protocol::sync_rule::{ActiveRule, SyncRule, UnsatisfiableRule};
-pub use query::{goal, health, manual_promotion, raft_voters, recruited, write_check};
+pub use query::{goal, health, manual_promotion, operations, raft_voters, recruited, write_check};
 pub use refused::CommandRefusal;
 pub use report::Report;
 pub use state::ClusterState;

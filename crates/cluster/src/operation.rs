@@ -59,10 +59,12 @@ pub enum OperationKind {
     PasswordRotation,
     MajorUpgrade,
     RestoreInPlace,
+    // It is not in the cluster state, and conflicts with nothing.
+    Verification,
 }
 
 impl OperationKind {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Switchover,
         Self::Restart,
         Self::SiteDemotion,
@@ -74,6 +76,7 @@ impl OperationKind {
         Self::PasswordRotation,
         Self::MajorUpgrade,
         Self::RestoreInPlace,
+        Self::Verification,
     ];
 
     /// Whether the operation replaces the database and begins an epoch.

@@ -124,6 +124,14 @@ settings! {
         /// failover. A request that omits this key leaves it unchanged.
         /// Limits: 1 to 1024, or 0 to turn this off.
         background_warming_rate_mb: u32 = 4, level: 5, hint: "MB/s to keep the standbys' caches warm; 0: off";
+        /// Time from the start of one verification of all data to the start of the next. A new cluster has a week. A
+        /// request that omits this key leaves it unchanged.
+        /// Limits: 0 to verify only on request.
+        verification_interval_s: u64 = 0, level: 7, hint: "time between comparisons of the members' data; 0: off";
+        /// Rate in MB/s at which each member reads its data for a verification. A request that omits this key leaves it
+        /// unchanged.
+        /// Limits: 0 for no limit.
+        verification_rate_mb: u32 = 10, level: 7, hint: "MB/s for a verification; 0: no limit";
         /// Names of the standalone proxies that may log in as any role, to keep their clients connected after a password
         /// change. `*` matches every name. A request that omits this key leaves it unchanged.
         /// Limits: 100 names.
@@ -155,6 +163,8 @@ pub const ROUTER_LEVEL: u32 = 7;
 pub const ROUTER_HOSTS_MAX: usize = 256;
 /// The parameter that is on in a new cluster, so that VACUUM neither cancels readers nor makes them hold up replay.
 pub const STANDBY_FEEDBACK: &str = "hot_standby_feedback";
+/// The `verification_interval_s` of a new cluster.
+pub const VERIFICATION_INTERVAL_S: u64 = 7 * 24 * 3600;
 pub const GRACE_DEFAULT_MS: u64 = 1_000;
 
 /// Checks the grace period of a switchover, which must end before the proxy's default hold timeout.

@@ -4,7 +4,7 @@ mod epoch;
 pub mod goal;
 pub mod health;
 pub mod manual_promotion;
-mod operations;
+pub mod operations;
 pub mod raft_voters;
 pub mod recruited;
 pub mod write_check;

@@ -5,6 +5,7 @@
 
 mod abbreviation;
 mod checks;
+mod damage;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,7 @@ pub use abbreviation::{Abbreviation, HistoryPrefix};
 pub use checks::{
     Checkup, Examination, Outage, ReplayConflict, VolumeCondition, VolumeContents, VolumeFault,
 };
+pub use damage::{CopyCondition, Damage, DamageKind};
 
 /// The prefix, in `ServerReport::pending_restart`, of a logical slot that has not been copied yet.
 pub const UNCOPIED_SLOT: &str = "logical slot";
@@ -397,6 +399,9 @@ pub struct ServerReport {
     pub frozen: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leftovers: Option<Box<Leftovers>>,
+    /// What verifications have found. Damage also sets `cannot_serve`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<Box<CopyCondition>>,
 }
 
 /// What major upgrades and restores in place have left for the operator.
@@ -412,6 +417,12 @@ pub struct Leftovers {
 }
 
 impl ServerReport {
+    /// Whether the data is damaged, or differs from another member's without a majority.
+    #[must_use]
+    pub fn is_in_doubt(&self) -> bool {
+        self.copy.as_ref().is_some_and(|copy| copy.is_in_doubt)
+    }
+
     /// Whether an operator has paused replay. A restart would end the pause.
     #[must_use]
     pub fn is_paused_by_operator(&self) -> bool {

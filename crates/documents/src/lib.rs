@@ -13,6 +13,7 @@ pub mod proxies;
 pub mod routers;
 pub mod status;
 pub mod units;
+pub mod verification;
 
 pub use failover_readiness::FailoverReadiness;
 pub use status::Status;

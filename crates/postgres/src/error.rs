@@ -64,6 +64,11 @@ pub enum Error {
     BadVolume { path: PathBuf, why: String },
     #[error("TAN0465: the data directory must be re-cloned instead of rewound: {0}")]
     UnsafeRewind(&'static str),
+    #[error(
+        "TAN1202: the data of {me} is kept instead of replaced, because primary {primary} {why}. Run 'tanist \
+         verify' and switch over to an intact member; 'tanist reinit {me}' gives the data up"
+    )]
+    PrimaryMayBeDamaged { me: String, primary: String, why: String },
     #[error("TAN0408: socket directory path {} is too long: a Unix socket path is limited to {max} bytes. \
          Set a shorter [postgres] socket_dir", path.display())]
     SocketPathTooLong { path: PathBuf, max: usize },
@@ -157,6 +162,7 @@ impl Error {
             | Self::FirstStart(_)
             | Self::ProgramFailed { .. }
             | Self::BadCopy(_)
+            | Self::PrimaryMayBeDamaged { .. }
             | Self::Archive { .. }
             | Self::TablespaceTaken { .. }
             | Self::NoRoom { .. }

@@ -9,7 +9,7 @@
 //! | Layer | Job |
 //! |---|---|
 //! | `server` | Builds the parts and connects them into a [`LocalServer`] |
-//! | `observe` | The probe with its write check, [`volumes`], [`stats`] and [`diagnostics`] |
+//! | `observe` | The probe with its write check, [`volumes`], [`stats`], [`diagnostics`] and the data files ([`copy`]) |
 //! | [`cutover`] | Checking, staging and installing a major upgrade or a restore in place |
 //! | `rebuild` | `initdb`, `pg_rewind`, re-cloning, catching up from the archive |
 //! | `lifecycle` | Start, stop, following a primary, promotion |
@@ -51,7 +51,7 @@ pub use instance::{FailureTracker, Instance, ServerEnvironment, WalScanner};
 pub use layout::NodeDir;
 pub use lifecycle::{Follower, Lifecycle, PromoteParams, Promoter};
 pub use observe::probe::{Draining, ProbeResult, Prober};
-pub use observe::{collations, databases, diagnostics, extensions, stats, unlogged, volumes};
+pub use observe::{collations, copy, databases, diagnostics, extensions, stats, unlogged, volumes};
 pub use os::RunAs;
 pub use programs::Programs;
 pub use programs::selected::SelectedPrograms;

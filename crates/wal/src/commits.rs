@@ -1,5 +1,6 @@
-//! Finds out whether a range of WAL commits anything.
+//! Finds out whether a range of WAL commits anything, and which relations it truncates.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use cluster::{Lineage, Lsn};
@@ -11,6 +12,9 @@ use crate::segment::SegmentReader;
 
 /// A longer range is assumed to have commits.
 const SEARCHED_BYTES_MAX: u64 = 256 << 20;
+/// A longer search for truncations takes too long for a caller that waits.
+const TRUNCATIONS_BYTES_MAX: u64 = 4 << 30;
+const LAST_RECORD_BYTES_MAX: u64 = 1 << 20;
 
 /// Whether a transaction may have been committed or prepared between the record boundaries `from` and `to`. WAL that
 /// cannot be read may have commits.
@@ -31,4 +35,36 @@ fn search(pgdata: &Path, lineage: &Lineage, from: Lsn, to: Lsn) -> Result<bool, 
         }
     }
     Ok(false)
+}
+
+/// The OIDs of a tablespace and a database, and a file number.
+pub type RelationFile = [u32; 3];
+
+/// Removes the relations from `files` that are truncated to at most the given number of pages between the record
+/// boundary `from` and the end of the flushed WAL, `to`. Returns `None` if the WAL cannot be read as far as is needed.
+pub fn remove_truncated(
+    pgdata: &Path,
+    lineage: &Lineage,
+    (from, to): (Lsn, Lsn),
+    files: &mut BTreeMap<RelationFile, u64>,
+) -> Option<()> {
+    let (pg_wal, form) = (pgdata.join("pg_wal"), ControlFile::read(pgdata).ok()?.form().ok()?);
+    let mut pages = SegmentReader::new(&pg_wal, &form, lineage);
+    let mut reader = RecordReader::new(&form, lineage, from);
+    let mut at = from;
+    while at < to && !files.is_empty() {
+        let record = match reader.next(&mut pages).ok()? {
+            Ok(record) if at.bytes_past(from) < TRUNCATIONS_BYTES_MAX => record,
+            // The flushed WAL can end within a record.
+            Err(_) if at > from && to.bytes_past(at) < LAST_RECORD_BYTES_MAX => break,
+            Ok(_) | Err(_) => return None,
+        };
+        if let Some((file, pages)) = record.truncation()
+            && files.get(&file).is_some_and(|size| u64::from(pages) <= *size)
+        {
+            files.remove(&file);
+        }
+        at = record.end;
+    }
+    Some(())
 }

@@ -88,6 +88,10 @@ pub struct ControlFile {
     pub limits: StandbyMinimums,
     /// Version of the data checksums; 0 when they are off.
     pub checksum_version: u32,
+    /// Bytes of a data page.
+    pub block_bytes: u32,
+    /// Pages in a full file of a relation.
+    pub segment_blocks: u32,
     /// Bytes of a WAL page.
     pub page_bytes: u32,
     /// Bytes of a WAL segment.
@@ -157,6 +161,7 @@ fn read_fields(bytes: &[u8], features: &VersionFeatures) -> Result<ControlFile, 
         6 => DbState::InProduction,
         _ => return Err(ControlError::Damaged("unknown database state")),
     };
+    let format_end = (layout.max_align + 4).next_multiple_of(8) + 8;
     let flag = |at: usize| bytes.get(at).is_some_and(|b| *b != 0);
     Ok(ControlFile {
         sysid: u64_at(bytes, 0),
@@ -175,6 +180,8 @@ fn read_fields(bytes: &[u8], features: &VersionFeatures) -> Result<ControlFile, 
         wal_log_hints: flag(layout.wal_log_hints),
         limits: limits(bytes, layout),
         checksum_version: u32_at(bytes, layout.checksum_version),
+        block_bytes: u32_at(bytes, format_end),
+        segment_blocks: u32_at(bytes, format_end + 4),
         page_bytes: u32_at(bytes, layout.wal_page_size),
         segment_bytes: u32_at(bytes, layout.wal_page_size + 4),
     })

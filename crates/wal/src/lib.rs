@@ -8,7 +8,7 @@
 //!
 //! - Formats: [`page`], [`record`], [`segment`], [`control_file`] (where a scan begins) and [`history`].
 //! - `scan` finds the end over all timelines, and [`damage`] tells whether more WAL follows it. [`hint_bits`] tells
-//!   whether a rewind is safe, and [`commits`] whether it discards any.
+//!   whether a rewind is safe, and [`commits`] whether it discards any, or why a file has shrunk.
 //! - Repairs of `pg_wal`: [`timelines`], [`between`], [`partial`], [`spare`], [`half_streamed`] and
 //!   [`unfinished`]. Only the last two change existing WAL, and only while the server is stopped.
 //! - [`witness::WitnessStore`] holds the WAL of a member without a server. [`fetch`] reads from either kind

@@ -33,6 +33,9 @@ const COMMIT: u8 = 0x00;
 const PREPARE: u8 = 0x10;
 const COMMIT_PREPARED: u8 = 0x30;
 const ABORT_PREPARED: u8 = 0x40;
+/// Resource manager of relation files (`RM_SMGR_ID`), and its truncation (`XLOG_SMGR_TRUNCATE`).
+const RM_SMGR: u8 = 2;
+const TRUNCATE: u8 = 0x20;
 /// Resource manager of hot standby (`RM_STANDBY_ID`), and its list of transactions (`XLOG_RUNNING_XACTS`).
 const RM_STANDBY: u8 = 8;
 const RUNNING_XACTS: u8 = 0x10;
@@ -41,6 +44,8 @@ const DATA_SHORT: u8 = 255;
 const DATA_LONG: u8 = 254;
 /// Tag of a replication origin, which has two bytes and precedes that of the main data (`XLR_BLOCK_ID_ORIGIN`).
 const ORIGIN: u8 = 253;
+/// Tag of a transaction ID, which follows the origin (`XLR_BLOCK_ID_TOPLEVEL_XID`).
+const TOP_TRANSACTION: u8 = 252;
 /// PostgreSQL counts time from the year 2000.
 const POSTGRES_EPOCH_US: u64 = 946_684_800_000_000;
 /// How many bytes after the header are kept. A restore point needs the most.
@@ -106,6 +111,15 @@ impl Record {
         if is_list { self.main_data_at(16) } else { None }
     }
 
+    /// The tablespace, database and file number of a relation that this record truncates, and its new size in pages.
+    pub(crate) fn truncation(&self) -> Option<([u32; 3], u32)> {
+        if self.manager != RM_SMGR || self.info & KIND_MASK != TRUNCATE {
+            return None;
+        }
+        let data = self.main_data()?;
+        Some(([4, 8, 12].map(|offset| u32_at(data, offset)), u32_at(data, 0)))
+    }
+
     /// The time of a commit, in Unix microseconds.
     #[must_use]
     pub fn commit_time(&self) -> Option<u64> {
@@ -133,6 +147,8 @@ impl Record {
     /// The first bytes of the contents of a record that refers to no block.
     fn main_data(&self) -> Option<&[u8]> {
         let body = if self.body[0] == ORIGIN { &self.body[3..] } else { &self.body[..] };
+        // The first record of a subtransaction names its parent, if the WAL is decoded.
+        let body = if body[0] == TOP_TRANSACTION { &body[5..] } else { body };
         match body[0] {
             DATA_SHORT => Some(&body[2..]),
             DATA_LONG => Some(&body[5..]),

@@ -26,6 +26,7 @@ use super::context::{ActionContext, cancelled_error, precedes_replacement};
 use super::routing::is_handed_over;
 use super::{readers, slot_copies};
 use crate::base::{clock, member_server};
+use crate::verification::rebuild_check;
 use crate::wal_transfer::{WalRange, fetch};
 
 /// How long a term's first commit (the barrier) waits for standbys to acknowledge it before the controller
@@ -455,6 +456,11 @@ impl ActionContext {
         {
             kept?;
         }
+        let (snapshot, me) = (self.shared.snapshot(), self.view.me());
+        // An interrupted clone has passed this check already.
+        if self.durable_state.current().rebuilding != Some(RebuildMethod::Clone) {
+            rebuild_check::run((&self.local, &self.peers), &snapshot, (&me, &leader.node), how).await?;
+        }
         self.prepare_rebuild(leader, how).await?;
         if let Ok(primary) = self.lineage_of(leader) {
             self.save_diverged_wal(&primary).await;
@@ -489,6 +495,13 @@ impl ActionContext {
         let may_return = how == RebuildMethod::Clone && !requested;
         self.while_rebuilding(how, work, |why| may_return && precedes_replacement(why)).await?;
         self.local.slot_copies.note_rebuild();
+        if how == RebuildMethod::Clone {
+            let source = snapshot
+                .reports
+                .get(&leader.node)
+                .and_then(|(report, _)| report.server.as_ref()?.copy.as_ref());
+            self.shared.inbox.ledger.lock().replace_copy(source.map_or(&[], |copy| &copy.damage));
+        }
         Ok(())
     }
 }

@@ -53,7 +53,9 @@ async fn remove_expired(service: &BackupService, state: &ClusterState) -> Backup
     let now = now
         .filter(|now| now.leadership.term == state.leadership.term)
         .ok_or(BackupError::Incomplete("the state store did not confirm this primary"))?;
-    if is_expiry_suspended(&now, clock::unix_ms()) {
+    // The older backups may be the only ones without the damage.
+    let copy = service.shared.inbox.ledger.lock().condition(&service.me, &now.settings.accepted_problems);
+    if copy.is_in_doubt || is_expiry_suspended(&now, clock::unix_ms()) {
         return Ok(());
     }
     let mut expiry = coverage.expiry(&now.settings.backup, last_tested_backup(&now), clock::unix_ms());

@@ -55,6 +55,8 @@ pub struct Inbox {
     pub(crate) writable_ms: AtomicU64,
     pub(crate) outage: Mutex<Option<Box<Outage>>>,
     pub(crate) fitness: Mutex<Fitness>,
+    /// What is known about this member's copy of the database.
+    pub(crate) ledger: Mutex<verify::ledger::Ledger>,
     pub(crate) jobs: JobProgress,
     pub(crate) notified: Mutex<Option<Box<Notified>>>,
     /// What the periodic checks have read of this host's certificates.

@@ -9,6 +9,7 @@ use os::sync::Mutex;
 pub(crate) struct JobProgress {
     pub backup: Mutex<Option<Progress>>,
     pub restore_test: Mutex<Option<Progress>>,
+    pub verification: Mutex<Option<Progress>>,
     /// The work for a major upgrade or a restore in place.
     pub cutover: Mutex<Option<String>>,
 }
@@ -21,6 +22,7 @@ impl JobProgress {
         {
             all.extend(job.lock().clone().map(|progress| Progress { what: kind.to_string(), ..progress }));
         }
+        all.extend(self.verification.lock().clone());
         if let (Some(detail), Some(operation)) = (self.cutover.lock().clone(), state.cutover_operation()) {
             all.push(Progress { what: operation.kind.to_string(), percent: None, detail });
         }

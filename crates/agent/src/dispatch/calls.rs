@@ -19,11 +19,12 @@ use crate::base::clock::SUBMIT_LIMIT;
 use crate::base::context::AgentContext;
 use crate::cutovers::{self, service::CutoverService};
 use crate::membership::force_new_store;
-use crate::rpc::{CallResult, PeerCall, call_agent, to_answer};
+use crate::rpc::{CallResult, PeerCall, VerifyCall, call_agent, to_answer};
 use crate::security::certificates::CertificateManager;
 use crate::security::secrets::SecretManager;
 use crate::settings::proxy;
 use crate::standby_cluster::StandbyCluster;
+use crate::verification;
 use crate::wal_witness::receiver::WalWitness;
 
 /// Routes each call to the part of the agent that answers it.
@@ -173,9 +174,14 @@ impl Dispatcher {
             PeerCall::Clients(asked) => {
                 self.detached(clients::answer(self.context.clone(), asked.clone())).await
             }
+            PeerCall::Verify(asked) => self.verify(asked.clone()).await,
             PeerCall::Settings(settings) => self.validate_settings(settings).await,
             PeerCall::Follow { founder } => force_new_store::agree(founder).map(|()| Value::from(true)),
         }
+    }
+
+    async fn verify(&self, call: VerifyCall) -> CallResult {
+        self.detached(verification::calls::answer(self.context.clone(), call)).await
     }
 
     /// Answers outside the heartbeat thread, and completes the work even if the caller disconnects.

@@ -149,6 +149,7 @@ pub async fn claim(config: &HostConfig, store: &Store) {
     let mut settings = cluster::Settings { durability: config.durability, ..first };
     if rds.is_none() && link.is_none() {
         settings.proxy = api::settings::proxy::recommended();
+        settings.verification_interval_s = cluster::policy::VERIFICATION_INTERVAL_S;
     }
     let (cluster, members) = (config.cluster.clone(), config.registrations());
     let there = ControlFile::read(&pgdata);

@@ -12,7 +12,8 @@ use api::Status;
 use api::diagnostics::{Diagnostics, LIMITS, ServerDiagnostics, ServerSetting};
 use cluster::Problem;
 use cluster::command::Kind;
-use cluster::report::{Checkup, Examination, Report, ServerState};
+use cluster::operation::OperationKind;
+use cluster::report::{Checkup, Examination, Progress, Report, ServerState};
 use cluster::state::Phase;
 use doctor::growth::VolumeGrowth;
 use doctor::unattended::{self, Confirmation};
@@ -143,8 +144,9 @@ fn unusable_file(config: &HostConfig, shared: &SharedSnapshot) -> Option<Problem
 /// Whether Tanist itself is filling the volumes, with a copy whose size it has checked.
 fn is_copying(config: &HostConfig, snapshot: &Snapshot) -> bool {
     let own = snapshot.reports.get(&config.name);
+    let writes = |job: &Progress| job.what != OperationKind::Verification.to_string();
     snapshot.state.cutover_operation().is_some()
-        || own.is_some_and(|(report, _)| report.progress.is_some() || !report.jobs.is_empty())
+        || own.is_some_and(|(report, _)| report.progress.is_some() || report.jobs.iter().any(writes))
 }
 
 /// Adopts another member's examination if it is newer.

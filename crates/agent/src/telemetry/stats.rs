@@ -161,6 +161,9 @@ impl StatsCollector {
             return None;
         }
         let mut server = timeout(SERVER_LIMIT, self.read_server_stats()).await.ok().flatten()?;
+        if let Some(failure) = &server.checksum_failure {
+            self.shared.inbox.ledger.lock().note_checksum_failure(failure.database.as_deref(), failure.at_ms);
+        }
         let state = self.shared.state();
         server.streams.iter_mut().for_each(|s| s.name = member_name(&s.name, &state));
         Some(server)

@@ -447,6 +447,19 @@ fn report() -> Report {
         pending_restart: vec!["max_connections".into()],
         limit_falls: true,
         is_draining: true,
+        copy: Some(Box::new(cluster::report::CopyCondition {
+            is_damaged: true,
+            is_in_doubt: true,
+            damage: vec![cluster::report::Damage {
+                file: "base/5/16384".into(),
+                relation: "public.orders in database shop".into(),
+                block: Some(3),
+                kind: cluster::report::DamageKind::Zeroed,
+                is_certain: true,
+                found_ms: 9,
+            }],
+            verified_ms: Some(9),
+        })),
         replay_conflict: Some(Box::new(cluster::report::ReplayConflict {
             pid: 7,
             waiting: vec![8],

@@ -9,6 +9,7 @@ use cluster::NodeId;
 use cluster::command::{Addresses, Change, Kind};
 use cluster::goal::Goal;
 use cluster::raft_voters::voting_members;
+use cluster::report::{Damage, Report};
 use failover::forecast;
 use host_config::check_address;
 use postgres::unlogged::UnloggedReport;
@@ -35,9 +36,32 @@ pub(crate) async fn reinit(api: ApiState, node: String, _: Request) -> CommandRe
     api.shared.wait_for_primary_report().await;
     let foreseen = forecast::reinit(api.shared.snapshot().forecast_input(), &api.config.name, &node)
         .map_err(forecast_refusal)?;
+    check_source(&api)?;
     check_storage(&api, &node).await?;
     let state = submit(&api, Change::Reinit { node: node.clone() }).await?;
     Ok(done(&state, format!("{node} {foreseen}"), false))
+}
+
+/// Refuses a re-clone that would copy a damaged primary.
+fn check_source(api: &ApiState) -> HttpResult<()> {
+    let snapshot = api.shared.snapshot();
+    let primary =
+        snapshot.state.leadership.leader.as_ref().and_then(|leader| snapshot.reports.get(&leader.node));
+    let is_damaged = |report: &Report| {
+        let is_open = |damage: &Damage| {
+            let key = damage.key(&report.member.node).to_string();
+            damage.is_located() && !snapshot.state.settings.accepted_problems.contains(&key)
+        };
+        report.server.iter().flat_map(|server| &server.copy).any(|copy| copy.damage.iter().any(is_open))
+    };
+    match primary.filter(|(report, _)| is_damaged(report)) {
+        Some((report, _)) => Err(crate::reply::refuse(
+            "TAN1202",
+            &format!("a re-clone would copy the damage of primary {}", report.member.node),
+            "Switch over to an intact member first, or give up the damaged data with 'tanist problem accept'",
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Refuses a re-clone if `node` cannot store the copy. If `node` does not answer, the re-clone is allowed,

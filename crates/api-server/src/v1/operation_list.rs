@@ -7,6 +7,7 @@ use cluster::operation::{Operation, OperationChange, OperationKind, RestoredCopy
 
 use super::operations::cancel_restart;
 use super::switchover::cancel_switchover;
+use super::verification::cancel_verification;
 use crate::ApiState;
 use crate::idempotent::unchanged;
 use crate::reply::{
@@ -18,7 +19,10 @@ pub(crate) async fn list_operations(api: ApiState, _: Request) -> HttpResult<Ope
     let state = api.store.state();
     let running = assess::running_operations(&state, &api.shared.aged().reports);
     let status = |kind: OperationKind| {
-        let progress = state.progress(kind)?;
+        let progress = match kind {
+            OperationKind::Verification => agent::verification::calls::progress(&api.dispatcher.context)?,
+            _ => state.progress(kind)?,
+        };
         Some(OperationStatus {
             kind,
             id: state.operations.get(&kind).map(|operation| operation.id),
@@ -50,11 +54,12 @@ pub(crate) async fn cancel_operation(api: ApiState, kind: String, request: Reque
         bad_request("unknown kind of operation", "'tanist operation list' shows the operations")
     })?;
     let state = api.store.read().await.map_err(submit_refusal)?;
-    if state.current_step(kind).is_none() {
+    if state.current_step(kind).is_none() && kind != Verification {
         return Ok(unchanged(&state, format!("no {kind} is running")));
     }
     match kind {
         Switchover => cancel_switchover(api, request).await,
+        Verification => cancel_verification(api, request).await,
         Restart => cancel_restart(api, request).await,
         SiteDemotion | SitePromotion | Backup | RestoreTest => {
             Err(submit_refusal(store::SubmitError::Refused(CommandRefusal::CannotCancel(kind))))

@@ -1,7 +1,7 @@
 //! The problems that the members' agents have found on their own hosts.
 
 use cluster::Problem;
-use cluster::report::{ReplayConflict, Report, ServerState, VolumeCondition, VolumeFault};
+use cluster::report::{Damage, ReplayConflict, Report, ServerState, VolumeCondition, VolumeFault};
 use documents::status::Status;
 use route::routes::sorts_unlike_primary;
 
@@ -86,7 +86,7 @@ fn of_overload(report: &Report) -> Option<Problem> {
 
 fn of_logins(report: &Report) -> Option<Problem> {
     let server = report.server.as_ref()?;
-    let why = server.cannot_serve.as_ref()?;
+    let why = server.cannot_serve.as_ref().filter(|why| *why != Damage::CANNOT_SERVE)?;
     let node = &report.member.node;
     let repair = format!(
         "install the locale on {node} if one is missing; if files are damaged, check its disk and run 'tanist reinit {node}'"

@@ -120,9 +120,8 @@ fn client_errors(failure: &PoolFailure, status: &Status) -> Problem {
     let server = status.members.iter().find(|m| m.postgres == *server).map_or(server, |m| &m.name);
     let kind = if *at_login { "logins" } else { "statements" };
     let what = format!("{kind} of role {user} in database {database} keep failing on {server} ({error})");
-    let advice = format!(
-        "read the PostgreSQL log of {server}; if files are damaged there, switch over to an intact member and re-clone it"
-    );
+    let advice =
+        format!("read the PostgreSQL log of {server}; 'tanist verify' shows whether files are damaged there");
     Problem::new("TAN0862", what, advice).about(kind, database)
 }
 

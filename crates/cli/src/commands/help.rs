@@ -12,7 +12,10 @@ use super::Cli;
 /// The headings of the top-level help, each with its commands in display order.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Setup", &["init", "adopt", "join", "release"]),
-    ("Monitoring", &["status", "history", "doctor", "problem", "router", "top", "logs", "health", "notify"]),
+    (
+        "Monitoring",
+        &["status", "history", "doctor", "verify", "problem", "router", "top", "logs", "health", "notify"],
+    ),
     (
         "Operations",
         &[

@@ -54,6 +54,7 @@ mod switchover;
 mod token;
 mod top;
 mod upgrade;
+mod verify;
 mod witness;
 
 use std::process::ExitCode;
@@ -132,6 +133,10 @@ commands! {
     Status => status in block_on,
     /// Check for problems that would affect the next failover.
     Doctor => doctor in block_on,
+    /// Compare the members' data, and name what is damaged.
+    ///
+    /// It begins with a checkpoint. The exit status is 3 if a member is or may be damaged.
+    Verify => verify in block_on,
     /// List the problems, or accept one so that it is no longer reported.
     #[command(subcommand)]
     Problem => problem in block_on,

@@ -28,7 +28,7 @@ pub enum Args {
         #[arg(value_parser = parse_kind)]
         kind: OperationKind,
     },
-    /// Cancel a switchover, a restart, a rotation, a major upgrade or a restore in place.
+    /// Cancel a switchover, a restart, a rotation, a verification, a major upgrade or a restore in place.
     Cancel {
         /// Kind of the operation, as shown by 'tanist operation list'.
         #[arg(value_parser = parse_kind)]

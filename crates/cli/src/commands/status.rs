@@ -46,6 +46,7 @@ fn render(s: &Status, clock: &Clock, width: usize) -> String {
     } else if s.rds.is_none() && s.source.is_none() {
         add("Tanist's backups are off.");
     }
+    summary::verified(s, clock).iter().for_each(|line| add(line));
     if s.problems.is_empty() {
         let is_exposed = s.outlook.may_fail == 0 && s.members.iter().any(|m| m.maintenance);
         out.push(

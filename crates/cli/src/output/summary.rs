@@ -116,6 +116,18 @@ pub fn backups(s: &Status, clock: &Clock) -> Option<String> {
     ))
 }
 
+/// When each member's data was last verified; `None` until the first verification.
+pub fn verified(s: &Status, clock: &Clock) -> Option<String> {
+    let members: Vec<_> = s.members.iter().filter(|member| !member.role.is_witness()).collect();
+    let newest_ms = members.iter().filter_map(|member| member.verified_ms).max()?;
+    let age =
+        |at_ms: Option<u64>| at_ms.map_or("never".to_string(), |at_ms| format!("{} ago", clock.since(at_ms)));
+    let others = members.iter().filter(|member| member.verified_ms != Some(newest_ms));
+    let others: String =
+        others.map(|member| format!("; {}: {}", member.name, age(member.verified_ms))).collect();
+    Some(format!("Last verification of the data: {}{others}.", age(Some(newest_ms))))
+}
+
 /// One line for each running or scheduled operation, and for the work that one has left.
 pub fn operations(s: &Status, clock: &Clock) -> Vec<String> {
     let restarts = (!s.restarts.is_empty())

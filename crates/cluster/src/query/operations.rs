@@ -94,6 +94,7 @@ impl ClusterState {
                 };
                 is_running.then(|| "promoting a standby".into())
             }
+            OperationKind::Verification => None,
             OperationKind::Backup => attempt(Job::Backup),
             OperationKind::RestoreTest => attempt(Job::Verify),
             OperationKind::CertificateRenewal

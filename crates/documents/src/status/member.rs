@@ -109,6 +109,9 @@ pub struct MemberStatus {
     /// received the cluster state.
     #[serde(default)]
     pub store_voter: Option<bool>,
+    /// When all of the member's data was last verified, in Unix milliseconds; absent if never or unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verified_ms: Option<u64>,
     /// The region and the identifier of a serving RDS instance, as in `us-east-1/shop`; absent for other members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rds_instance: Option<String>,

@@ -1,6 +1,7 @@
 //! Reports on the server: the periodic probe, statistics and diagnostics.
 
 pub mod collations;
+pub mod copy;
 pub mod databases;
 pub mod diagnostics;
 pub mod discarded;

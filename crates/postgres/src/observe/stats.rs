@@ -10,7 +10,7 @@ use crate::instance::Instance;
 use crate::sql::{SqlConnection, read, text};
 use cluster::postgres_version::VersionFeatures;
 
-/// Returns one column, `vitals`. `{wal_status}` depends on the version.
+/// Returns one column, `vitals`. The parts in braces depend on the version.
 ///
 /// - A standby's position is the greater of received and replayed, because the former goes stale without a
 ///   stream.
@@ -29,6 +29,7 @@ const STATS_QUERY: &str = "SELECT json_build_object( \
     'oldest_transaction_ms', (SELECT greatest(a.oldest, (extract(epoch FROM clock_timestamp() - min(prepared)) * 1000)::int8, 0) FROM pg_prepared_xact()), \
     'checkpoint_age_ms', greatest((extract(epoch FROM clock_timestamp() - c.checkpoint_time) * 1000)::int8, 0), \
     'checkpoint_distance_bytes', greatest((w.lsn - c.redo_lsn)::int8, 0), \
+    'checksum_failure', {checksum_failure}, \
     'streams', (SELECT coalesce(json_agg(json_build_object( \
         'name', b.application_name, 'state', r.state, \
         'sent_lag_bytes', greatest((w.lsn - r.sent_lsn)::int8, 0), \
@@ -58,6 +59,11 @@ const STATS_QUERY: &str = "SELECT json_build_object( \
         count(*) FILTER (WHERE wait_event = 'SyncRep') AS waiting_for_sync, \
         (extract(epoch FROM clock_timestamp() - min(xact_start)) * 1000)::int8 AS oldest FROM pg_stat_get_activity(NULL) \
         WHERE backend_type = 'client backend' AND application_name <> 'tanist') a";
+
+/// The statistics can outlast a repair by hand, so only the failures since the last start count.
+const CHECKSUM_FAILURE: &str = "(SELECT json_build_object('database', datname, 'at_ms', (extract(epoch FROM at) * 1000)::int8) \
+    FROM (SELECT oid, datname FROM pg_database UNION ALL SELECT 0, NULL) known, \
+    pg_stat_get_db_checksum_last_failure(oid) at WHERE at > pg_postmaster_start_time() ORDER BY at DESC LIMIT 1)";
 
 /// Queries the total size of all databases. It calls `stat` on every file, which can take seconds.
 const SIZE: &str = "SELECT sum(pg_database_size(oid)) AS bytes FROM pg_database";
@@ -96,5 +102,6 @@ impl StatsReader {
 #[must_use]
 pub fn stats_query(features: &VersionFeatures) -> String {
     let wal_status = if features.wal_limits { "coalesce(s.wal_status, '')" } else { "''" };
-    STATS_QUERY.replace("{wal_status}", wal_status)
+    let checksum_failure = if features.major >= 12 { CHECKSUM_FAILURE } else { "NULL" };
+    STATS_QUERY.replace("{wal_status}", wal_status).replace("{checksum_failure}", checksum_failure)
 }

@@ -175,6 +175,17 @@ fn members(page: &mut MetricsPage, s: &Status, snapshot: &Snapshot, me: &str) {
         "1 for each member that is under maintenance, or is a delayed standby that replays its own WAL.",
         &|m| f64::from(u8::from(m.maintenance || m.is_delayed() && m.state == Activity::CatchingUp)),
     );
+    let name = "member_verified_time_seconds";
+    page.family(
+        name,
+        "gauge",
+        "When all data of each member was last verified, in Unix seconds; absent if never.",
+    );
+    for member in &s.members {
+        if let Some(at_ms) = member.verified_ms {
+            page.value(name, &[("member", &member.name)], seconds(at_ms));
+        }
+    }
     page.family("member_state", "gauge", "1 for each member, with its role and state as in `/v1/status`.");
     s.members.iter().for_each(|m| {
         page.value(

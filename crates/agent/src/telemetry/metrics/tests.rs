@@ -7,7 +7,9 @@ use api::node_stats::{DiskStats, ReplicationStats, ServerStats, SlotStats};
 use api::status::BackupSummary;
 use cluster::backup::{Details, Run, Success};
 use cluster::command::{Kind, Member, MemberState, Trigger};
-use cluster::report::{ArchiveReport, LeaderReport, Progress, Report, StandbyProgress};
+use cluster::report::{
+    ArchiveReport, CopyCondition, LeaderReport, Progress, Report, ServerReport, StandbyProgress,
+};
 use cluster::state::{HistoryEvent, Phase};
 use cluster::{ActiveRule, ClusterState, Lsn, MemberId, NodeId, Position, Reason, SyncRule, Term, Timeline};
 use itertools::Itertools;
@@ -95,7 +97,10 @@ fn snapshot() -> Snapshot {
         LeaderReport { writable: true, end: Lsn(100), standbys, archiving, ..LeaderReport::default() };
     let jobs = vec![Progress { what: "backup".into(), percent: Some(40), detail: String::new() }];
     let own = Report { jobs, leading: Some(leading), up_ms: 60_000, ..Report::first(id("n2")) };
-    let reports = [(own, 0), (Report::first(id("n3")), 40)].map(|(r, age)| (r.member.node.clone(), (r, age)));
+    let copy = Some(Box::new(CopyCondition { verified_ms: Some(1_000), ..CopyCondition::default() }));
+    let standby =
+        Report { server: Some(ServerReport { copy, ..ServerReport::default() }), ..Report::first(id("n3")) };
+    let reports = [(own, 0), (standby, 40)].map(|(r, age)| (r.member.node.clone(), (r, age)));
     Snapshot { state: Arc::new(state()), reports: BTreeMap::from(reports), ..Snapshot::default() }
 }
 

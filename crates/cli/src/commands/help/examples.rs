@@ -100,6 +100,8 @@ pub const EXAMPLES: &[(&str, &str)] = &[
         "Preview a failover that gives up the commits that only db1 has",
         "tanist failover --accept-loss db1 --dry-run",
     ),
+    ("Compare the data of all members", "tanist verify"),
+    ("Compare one table at full speed", "tanist verify --database shop --table orders --rate 0"),
     ("Re-clone db3", "tanist reinit db3"),
     ("Preview a switchover to the second site", "tanist site move --dry-run"),
     ("Let standby cluster west replicate from this cluster", "tanist site link west --output west.link"),

@@ -98,7 +98,13 @@ pub fn may_discard(snapshot: ClusterSnapshot<'_>, node: &NodeId) -> bool {
         snapshot.alive(node).is_some_and(|r| r.server.as_ref().is_some_and(|s| s.streaming.is_some()))
     };
     let is_needed = state.member_id(node).is_none_or(|id| state.is_needed(&id));
-    let has_other = state.members.iter().any(|(other, member)| member.is_data_voter() && streams(other));
+    let is_sound = |node: &NodeId| {
+        snapshot.alive(node).and_then(|r| r.server.as_ref()).is_some_and(|s| !s.is_in_doubt())
+    };
+    let has_other = state
+        .members
+        .iter()
+        .any(|(other, member)| member.is_data_voter() && streams(other) && is_sound(other));
     state.standby().is_none() && !is_needed && !streams(node) && has_other
 }
 
