@@ -16,6 +16,7 @@ mod cleanup;
 mod clients;
 mod company_logins;
 mod cutover_faults;
+mod damage;
 mod damaged_wal;
 mod declared;
 mod discarded_commits;

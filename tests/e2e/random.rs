@@ -20,6 +20,13 @@ impl Random {
         self.state.finish() % limit
     }
 
+    /// Another sequence, for a concurrent task.
+    pub fn fork(&mut self) -> Self {
+        let mut state = DefaultHasher::new();
+        state.write_u64(self.below(u64::MAX));
+        Self { seed: self.seed, state }
+    }
+
     pub fn choose<T: Clone>(&mut self, items: &[T]) -> T {
         items[self.below(items.len() as u64) as usize].clone()
     }

@@ -178,6 +178,11 @@ def simulations() -> list[Job]:
     ]
 
 
+def soak_e2e() -> list[Job]:
+    on_18 = [on_major(job.step, 18, job, "TANIST_E2E_PG_BIN") for job in e2e_jobs("soak-e2e", "::soak_million_pages")]
+    return e2e_jobs("soak-e2e", "::soak_", "--skip=life::", "--skip=_on_19") + on_18
+
+
 def soak_life() -> list[Job]:
     (test,) = e2e_jobs("soak-life", "life::soak_")
     jobs = []
@@ -235,7 +240,7 @@ STEPS: dict[str, Callable[[], list[Job]]] = {
     "soak-proxy": soak_proxy,
     "soak-versions": soak_versions,
     "soak-newest": newest,
-    "soak-e2e": lambda: e2e_jobs("soak-e2e", "::soak_", "--skip=life::", "--skip=_on_19"),
+    "soak-e2e": soak_e2e,
     "soak-life": soak_life,
     "soak-routers": soak_routers,
     "soak-guides": lambda: listed_by("soak-guides", "handbook", "--soak"),

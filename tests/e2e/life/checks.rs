@@ -63,6 +63,7 @@ pub async fn verify(life: &Life) {
         all.iter().all(|contents| contents.is_ok() && *contents == all[0])
     };
     wait_until(agree, "the same rows on all members").await;
+    assert_eq!(crate::damage::verify(cluster, &[]), Default::default());
 
     cluster.wait_until("a status without problems", |s| s.problems.is_empty() && s.proxies.len() == 1).await;
     wait_until_doctor_finds_nothing(cluster).await;
