@@ -91,7 +91,8 @@ async fn check_direct_api_requests(cluster: &TestCluster) {
     let entry = json!({ "proxy": { "database": "[{ name = 'a', user = 'b', password = 'hush' }]" } });
     let said = put(entry).await.unwrap_err().to_string();
     assert!(said.contains("TAN0630") && !said.contains("hush"), "{said}");
-    let taken = put(json!({ "clone_rate_mb": 99 })).await.unwrap();
+    let taken =
+        put(json!({ "clone_rate_mb": 99, "parameters": { "hot_standby_feedback": "on" } })).await.unwrap();
     assert_eq!(taken["changes"], json!(["clone_rate_mb: 100 to 99"]));
 }
 

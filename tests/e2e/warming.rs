@@ -35,9 +35,15 @@ fn cached_percent(cluster: &TestCluster, node: &PlannedNode, table: &str) -> u32
 async fn begin_cold(cluster: &TestCluster) {
     let primary = cluster.leader().await;
     // Frozen pages are not written again, so that replay has no reason to load them.
-    for statement in [TABLES, "VACUUM (FREEZE, ANALYZE)", "CHECKPOINT"] {
-        local_sql(cluster, &primary, statement);
-    }
+    local_sql(cluster, &primary, TABLES);
+    let is_frozen = || {
+        local_sql(cluster, &primary, "VACUUM (FREEZE, ANALYZE)");
+        let query = "SELECT bool_and(relallvisible = relpages) FROM pg_class WHERE relname IN ('hot table', 'unread')";
+        local_sql(cluster, &primary, query) == "t"
+    };
+    // The standbys' feedback holds VACUUM back for a moment.
+    wait_until(is_frozen, "frozen tables").await;
+    local_sql(cluster, &primary, "CHECKPOINT");
     tanist(cluster, &["settings", "set", "switchover_warming_s=0", "background_warming_rate_mb=0"]);
     tanist(cluster, &["restart"]);
     cluster.whole().await;
