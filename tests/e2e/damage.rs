@@ -163,7 +163,7 @@ async fn check_planted_faults(cluster: &TestCluster, primary: &PlannedNode, rand
     assert_eq!(verify(cluster, &["--database", "postgres"]), BTreeSet::new());
 }
 
-fn check_commit_status(cluster: &TestCluster, primary: &PlannedNode, random: &mut Random) {
+async fn check_commit_status(cluster: &TestCluster, primary: &PlannedNode, random: &mut Random) {
     let xid: u64 = local_sql(cluster, primary, "SELECT xmin FROM t0 WHERE id = 2").parse().unwrap();
     // A server would write the current page again.
     let burn = "DO $$ BEGIN FOR n IN 1..33000 LOOP PERFORM txid_current(); ROLLBACK; END LOOP; END $$";
@@ -177,10 +177,24 @@ fn check_commit_status(cluster: &TestCluster, primary: &PlannedNode, random: &mu
         open(cluster, &node, file).write_all_at(&[byte], at).unwrap();
         assert_eq!(verify(cluster, &[]), BTreeSet::new());
     }
+
+    // Recovery fills a lost file with zeros, which is noticed without a verification.
+    let standby = random.choose(&others(cluster, primary));
+    cluster.stage.stop(&standby);
+    open(cluster, &standby, "pg_xact/0000").write_all_at(&[0; PAGE as usize], 0).unwrap();
+    cluster.stage.start(&standby).unwrap();
+    cluster.wait_until("the lost commits", |status| has_problem(status, DAMAGED, &standby)).await;
+    cluster.reinit(&standby).await;
+    cluster
+        .wait_until("the repair", |s| s.why_unsettled().is_none() && !has_problem(s, DAMAGED, &standby))
+        .await;
+    cluster.whole().await;
 }
 
 async fn check_control(cluster: &TestCluster) {
-    for args in [&["--database", "none"][..], &["--database", "postgres", "--table", "a'b"], &["--resume"]] {
+    for args in
+        [&["--database", "none"][..], &["--database", "postgres", "--table", "a.b'.c.d"], &["--resume"]]
+    {
         let refusal = try_tanist(cluster, &[&["verify"], args].concat()).unwrap_err();
         assert!(refusal.contains("TAN1204"), "{refusal}");
     }
@@ -212,7 +226,7 @@ fn planted_damage_is_blamed_on_the_right_member() {
         cluster.whole().await;
         let primary = cluster.leader().await;
         check_planted_faults(&cluster, &primary, &mut random).await;
-        check_commit_status(&cluster, &primary, &mut random);
+        check_commit_status(&cluster, &primary, &mut random).await;
         check_control(&cluster).await;
         cluster.end().await;
     });

@@ -157,6 +157,8 @@ pub enum VerifyCall {
     Record(Damage),
     /// Tells the receiver that the relation of this damaged file no longer exists.
     Forget(String),
+    /// Tells the receiver that a majority has decided about this file, which ends any doubt about its copy.
+    Decided(String),
     /// Returns the receiver's list of `Damage`.
     Damage,
     /// Tells the receiver how far the verification has come.

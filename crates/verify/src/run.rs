@@ -26,7 +26,7 @@ const RETRY_MS: u64 = 3_600_000;
 pub enum Scope {
     #[default]
     Everything,
-    /// Only the ends of the files whose sizes differ.
+    /// Only the ends of the files whose sizes differ, and the first page of each file of `pg_xact`.
     Sizes,
     Database {
         name: String,
@@ -43,8 +43,7 @@ impl Scope {
     #[must_use]
     pub fn has_directory(&self, directory: &Directory) -> bool {
         match self {
-            Self::Everything => true,
-            Self::Sizes => !directory.is_commit_status(),
+            Self::Everything | Self::Sizes => true,
             Self::Database { oid, .. } => directory.database() == Some(*oid),
             Self::Table { paths, .. } => paths
                 .iter()
@@ -79,8 +78,10 @@ impl fmt::Display for Scope {
         match self {
             Self::Everything => f.write_str("all databases"),
             Self::Sizes => f.write_str("the sizes of the files"),
-            Self::Database { name, .. } => write!(f, "database {}", name.escape_debug()),
-            Self::Table { name, .. } => write!(f, "table {}", name.escape_debug()),
+            Self::Database { name, .. } => {
+                write!(f, "database {}", name.replace(char::is_control, "\u{fffd}"))
+            }
+            Self::Table { name, .. } => write!(f, "table {}", name.replace(char::is_control, "\u{fffd}")),
         }
     }
 }
@@ -168,6 +169,11 @@ impl Batches {
         for (&file, copies) in
             sizes.files.iter().filter(|(file, _)| scope.has_file(&cursor.directory, **file))
         {
+            if *scope == Scope::Sizes && cursor.directory.is_commit_status() {
+                // Recovery replaces a missing file with zeros, so its size shows nothing.
+                extents.push_back(Extent { file, first: 0, count: 1 });
+                continue;
+            }
             if *scope == Scope::Sizes {
                 extents.extend(Extent::tails(file, copies));
                 continue;

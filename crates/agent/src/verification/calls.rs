@@ -78,6 +78,10 @@ pub(crate) async fn answer(context: Arc<AgentContext>, call: VerifyCall) -> Call
             ledger.lock().damage.retain(|damage| damage.file != file);
             to_answer(())
         }
+        VerifyCall::Decided(file) => {
+            ledger.lock().damage.retain(|damage| damage.file != file || damage.is_certain);
+            to_answer(())
+        }
         VerifyCall::Follow(run) => {
             ledger.lock().follow(&context.config.name, *run);
             to_answer(())

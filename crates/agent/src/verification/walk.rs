@@ -147,7 +147,8 @@ impl Walk {
         extents: &[Extent],
     ) -> Result<u64, Failure> {
         let mut readers = self.readers(directory).await?;
-        if !self.has_checkpointed && readers.as_ref().is_none_or(|(able, _)| *able != self.members) {
+        let may_checkpoint = !self.has_checkpointed && run.scope != Scope::Sizes;
+        if may_checkpoint && readers.as_ref().is_none_or(|(able, _)| *able != self.members) {
             self.checkpoint().await?;
             readers = self.readers(directory).await?;
         }
@@ -254,6 +255,9 @@ impl Walk {
             if damage.is_certain && !known.is_certain {
                 *known = damage;
             }
+        }
+        if !found.is_empty() && found.values().all(|damage| damage.is_certain) {
+            self.ask_all::<()>(members, VerifyCall::Decided(directory.path(extent.file))).await?;
         }
         for (member, damage) in found {
             self.ask_all::<()>(&members[member..=member], VerifyCall::Record(damage)).await?;

@@ -425,6 +425,22 @@ fn sample_election_state() -> ElectionState {
     }
 }
 
+fn damaged_copy() -> cluster::report::CopyCondition {
+    cluster::report::CopyCondition {
+        is_damaged: true,
+        is_in_doubt: true,
+        damage: vec![cluster::report::Damage {
+            file: "base/5/16384".into(),
+            relation: "public.orders in database shop".into(),
+            block: Some(3),
+            kind: cluster::report::DamageKind::Zeroed,
+            is_certain: true,
+            found_ms: 9,
+        }],
+        verified_ms: Some(9),
+    }
+}
+
 fn report() -> Report {
     let (term, end, replay) = (Term(7), Lsn(0x600), Lsn(0x580));
     let standby = StandbyProgress {
@@ -447,19 +463,7 @@ fn report() -> Report {
         pending_restart: vec!["max_connections".into()],
         limit_falls: true,
         is_draining: true,
-        copy: Some(Box::new(cluster::report::CopyCondition {
-            is_damaged: true,
-            is_in_doubt: true,
-            damage: vec![cluster::report::Damage {
-                file: "base/5/16384".into(),
-                relation: "public.orders in database shop".into(),
-                block: Some(3),
-                kind: cluster::report::DamageKind::Zeroed,
-                is_certain: true,
-                found_ms: 9,
-            }],
-            verified_ms: Some(9),
-        })),
+        copy: Some(Box::new(damaged_copy())),
         replay_conflict: Some(Box::new(cluster::report::ReplayConflict {
             pid: 7,
             waiting: vec![8],

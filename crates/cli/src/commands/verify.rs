@@ -24,7 +24,7 @@ pub struct Args {
     /// Verify only this database.
     #[arg(long, value_name = "NAME")]
     database: Option<String>,
-    /// Verify only this table of the database, with its partitions and indexes.
+    /// Verify only this table of --database, with its partitions and indexes. The name is written as in SQL.
     #[arg(long, value_name = "[SCHEMA.]NAME", requires = "database")]
     table: Option<String>,
     /// Read at most this many MB/s on each member; 0 for no limit [default: the setting verification_rate_mb].

@@ -112,7 +112,12 @@ pub async fn resolve(
         literal(table)
     );
     let sql = SqlConnection::connect_to(&pg.site.dir, pg.port(), database).await?;
-    let paths = sql.column_within("look up a table", &query, QUERY_LIMIT).await?;
+    let paths = match sql.column_within("look up a table", &query, QUERY_LIMIT).await {
+        Err(Error::Sql { sqlstate, message, .. }) if sqlstate.starts_with("42") || sqlstate == "0A000" => {
+            return Ok(Err(message));
+        }
+        paths => paths?,
+    };
     Ok(match paths.len() {
         0 => Err(format!("database {database:?} has no logged table {table:?}")),
         1..=TABLE_FILES_MAX => Ok(Scope::Table { name: table.into(), paths: paths.into_iter().collect() }),
