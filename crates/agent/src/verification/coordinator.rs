@@ -83,9 +83,12 @@ pub(crate) async fn watch_sizes(context: Arc<AgentContext>) {
     let (mut ended, mut took) = (Instant::now(), Duration::ZERO);
     loop {
         context.shared.periodic.rest(ROUND).await;
-        let Some(members) = Members::of(&context).filter(|members| members.servers.len() > 1) else {
+        let Some(members) = Members::of(&context) else { continue };
+        // In a container, a server can return with the same process ID.
+        compared.retain(|server| members.servers.contains(server));
+        if members.servers.len() < 2 {
             continue;
-        };
+        }
         if seen.0 != members.servers {
             seen = (members.servers.clone(), Instant::now());
         }
