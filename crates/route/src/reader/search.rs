@@ -13,7 +13,7 @@ use super::{Home, Reason, Request, Servers};
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);
 /// For this long after the loss of the primary, readers that cannot continue without one wait for the next.
 const STRANDED_AFTER: Duration = Duration::from_secs(10);
-/// The longest that replay may stand still before the primary is made to flush its WAL.
+/// The longest that replay may stall before the primary is made to flush its WAL.
 const FLUSH_AFTER_MAX: Duration = Duration::from_millis(8);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -29,7 +29,7 @@ const IS_BLOCKED: &str = "SELECT pid FROM pg_stat_get_activity(NULL) WHERE backe
 const SESSIONS: &str = "SELECT count(*) AS sessions, count(xact_start) AS transactions FROM pg_stat_activity \
     WHERE backend_type = 'client backend' AND pid <> pg_backend_pid() AND application_name <> 'tanist'";
 
-/// A conflict with a long transaction is lasting once replay has stood still for this long, or other readers wait.
+/// A conflict with a long transaction is lasting once replay has stalled for this long, or other readers wait.
 const LASTING_AFTER: Duration = Duration::from_millis(400);
 const LONG_TRANSACTION_MS: u64 = 1_000;
 /// The most waiting backends in a report.
