@@ -324,3 +324,24 @@ async fn preparing_for_a_switchover_begins_a_new_wal_segment_only_if_much_of_the
         assert_eq!(segment() - before, new_segments, "after {bytes} bytes");
     }
 }
+
+/// The WAL that a rewind discards is saved only if the data is known to be the cluster's.
+#[tokio::test(flavor = "multi_thread")]
+async fn data_is_identified_before_the_server_accepts_connections() {
+    let dir = temp_dir_on_disk();
+    let mut server = TestServer::initdb(&pg_bin(), dir.path(), "n1", 1);
+    server.start();
+    let sysid = server.sql("SELECT system_identifier FROM pg_control_system()");
+    server.sql("ALTER SYSTEM SET hot_standby = off");
+    let written = server.lsn("pg_current_wal_lsn()");
+    server.stop_fast();
+    server.make_standby(None);
+    server.spawn();
+    wait_until("recovery", || server.log().contains("entering standby mode"));
+    let local = attach(dir.path(), &server).await;
+    let _ended = ServerCleanup(server.pgdata.clone());
+    assert!(server.try_sql("SELECT 1").is_err());
+    let data = local.prober.identify_data().await.unwrap();
+    assert_eq!((data.sysid.to_string(), data.lineage.timeline), (sysid, Timeline(1)));
+    assert!(data.end > written);
+}

@@ -108,7 +108,7 @@ impl ActionContext {
     /// Saves the local WAL that a rebuild from a server with the history `source` discards.
     pub(crate) async fn save_diverged_wal(&self, source: &Lineage) {
         let (state, promises) = (self.view.state(), self.durable_state.current());
-        let server = self.local.prober.probe().await.server;
+        let Ok(server) = self.local.prober.identify_data().await else { return };
         // A restore in place discards commits on request, and keeps the previous data directory.
         if promises.rebuilding.is_some() || server.sysid != state.sysid || state.is_superseded(&server) {
             return;

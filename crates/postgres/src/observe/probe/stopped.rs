@@ -4,14 +4,22 @@ use cluster::Lsn;
 use cluster::report::{ServerReport, ServerState};
 use guard::tree;
 use os::durable;
-use wal::commits;
 use wal::control_file::{ControlFile, DbState};
+use wal::{WalPosition, commits};
 
 use crate::blocking::off_loop;
+use crate::error::Result;
 use crate::instance::{Frozen, StoppedEnd};
 use crate::observe::probe::{ProbeResult, Prober, failed_probe};
 
 impl Prober {
+    /// Identifies the local data by its files. A probe cannot do that while the server is starting or stopping.
+    pub async fn identify_data(&self) -> Result<ServerReport> {
+        let sysid = ControlFile::read(&self.pg.site.dir.pgdata())?.sysid;
+        let WalPosition { lineage, end, .. } = self.parts.scanner.wal_end().await?;
+        Ok(ServerReport { state: ServerState::Down, sysid, lineage, end, ..ServerReport::default() })
+    }
+
     /// Reports on a stopped server from its files. The WAL is scanned only once until the next start.
     pub(super) async fn probe_stopped(&self) -> ProbeResult {
         match Frozen::read(&self.pg.site.dir) {
