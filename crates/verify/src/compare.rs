@@ -76,10 +76,12 @@ pub fn blame(readings: &[Reading], at: usize) -> Vec<Blame> {
     let has_majority =
         |one: &&usize| voters().filter(|other| agree(**one, **other)).count() * 2 > voters().count();
     // A disk loses pages, but does not invent valid ones. A majority that lacks one may have copied the loss.
-    let winner = voters().find(has_majority).filter(|winner| {
-        page(**winner).lsn().is_some()
-            || involved.iter().all(|one| page(*one).lsn().is_none()) && page(**winner) != Page::NoFile
-    });
+    let has_page = |member: usize| page(member).lsn().is_some();
+    let is_credible = |winner: &&usize| {
+        let is_only_empty = page(**winner) != Page::NoFile && !involved.iter().any(|one| has_page(*one));
+        has_page(**winner) || is_only_empty
+    };
+    let winner = voters().find(has_majority).filter(is_credible);
     for &member in involved.iter().filter(|member| winner.is_none_or(|winner| !agree(*winner, **member))) {
         let kind = match page(member) {
             Page::NoFile | Page::Missing => DamageKind::Missing,

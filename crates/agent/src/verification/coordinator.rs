@@ -23,6 +23,8 @@ use crate::base::periodic::ROUND;
 const SIZES_INTERVAL: Duration = Duration::from_secs(60);
 /// Comparing sizes takes at most one part in this many of the time. After a restart, 30 times as much.
 const SIZES_DIVISOR: u32 = 300;
+/// A comparison of the sizes fails whenever a member stops during it.
+const FAILURES_UNLOGGED: u32 = 2;
 /// A member that has restarted is left alone for this long, because a failover may still be under way.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
 /// A verification continues without a standby that has been absent for this long.
@@ -80,7 +82,7 @@ impl Members {
 /// Compares the sizes regularly, and soon after a restart, when a file system check may have removed data.
 pub(crate) async fn watch_sizes(context: Arc<AgentContext>) {
     let (mut compared, mut seen) = (Vec::new(), (Vec::new(), Instant::now()));
-    let (mut ended, mut took) = (Instant::now(), Duration::ZERO);
+    let (mut ended, mut took, mut failures) = (Instant::now(), Duration::ZERO, 0);
     loop {
         context.shared.periodic.rest(ROUND).await;
         let Some(members) = Members::of(&context) else { continue };
@@ -97,10 +99,15 @@ pub(crate) async fn watch_sizes(context: Arc<AgentContext>) {
         if seen.1.elapsed() < SETTLING_TIME || ended.elapsed() < pause {
             continue;
         }
-        took = compare_sizes(&context, &members).await.unwrap_or_else(|Failure { why, .. }| {
-            tracing::debug!(%why, "could not compare the sizes of the data files");
-            Duration::ZERO
-        });
+        (took, failures) = match compare_sizes(&context, &members).await {
+            Ok(took) => (took, 0),
+            Err(Failure { why, .. }) => {
+                if failures == FAILURES_UNLOGGED {
+                    tracing::warn!(%why, "could not compare the sizes of the data files");
+                }
+                (Duration::ZERO, failures.saturating_add(1))
+            }
+        };
         (compared, ended) = (members.servers, Instant::now());
         // A member that was down has missed the end of the last verification.
         publish(&context).await;
@@ -210,9 +217,9 @@ impl Coordinator {
                 why: "it does not stream from the primary".into(),
             });
         }
-        let (mut walk, _) = match self.walk.take().filter(|(_, servers)| *servers == members.servers) {
-            Some(kept) => kept,
-            None => (Walk::new(&self.context, members.term, names, &self.run.scope).await?, Vec::new()),
+        let mut walk = match self.walk.take() {
+            Some((walk, servers)) if servers == members.servers => walk,
+            Some(_) | None => Walk::new(&self.context, members.term, names, &self.run.scope).await?,
         };
         if is_new {
             let (pgdata, scope) = (self.context.local.site().dir.pgdata(), self.run.scope.clone());

@@ -11,7 +11,7 @@ use postgres::copy::{DataFiles, Lock, identify};
 use serde::de::DeserializeOwned;
 use verify::Page;
 use verify::commit_status::Finished;
-use verify::compare::{self, Reading, Rereading};
+use verify::compare::{self, Blame, Reading, Rereading};
 use verify::files::{Directory, Extent, Listing, Sizes, parse_path};
 use verify::run::{Batches, Cursor, Run, Scope};
 
@@ -167,16 +167,27 @@ impl Walk {
             let path = || directory.path(extent.file);
             let mut suspects = range.clone().flat_map(|at| compare::blame(&readings, at));
             // The sizes are compared often, so known damage is not examined each time.
-            if suspects
-                .any(|blame| run.scope != Scope::Sizes || !self.is_known(&members[blame.member], &path()))
-            {
+            let is_known =
+                |blame: Blame| self.has_damage(&members[blame.member], &path(), |one| one.is_certain);
+            if suspects.any(|blame| run.scope != Scope::Sizes || !is_known(blame)) {
                 let first: Vec<&[Page]> =
                     readings.iter().map(|one| one.pages.get(range.clone()).unwrap_or_default()).collect();
                 let is_torn = |(pages, one): (&&[Page], &Reading)| {
                     one.is_young && pages.iter().any(|page| matches!(page, Page::Invalid(_)))
                 };
                 let may_be_torn = first.iter().zip(&readings).any(is_torn);
-                self.examine(run, (directory, *extent), (&members, finished), &first, may_be_torn).await?;
+                let found = self
+                    .examine(run, (directory, *extent), (&members, finished), &first, may_be_torn)
+                    .await?;
+                // A member has no vote until it has written the page. A known tie causes no more checkpoints.
+                let is_new_tie = |(member, damage): (&usize, &Damage)| {
+                    !damage.is_certain && !self.has_damage(&members[*member], &damage.file, |_| true)
+                };
+                if !self.has_checkpointed && found.len() < members.len() && found.iter().any(is_new_tie) {
+                    self.checkpoint().await?;
+                    return Box::pin(self.compare(run, directory, extents)).await;
+                }
+                self.record(&members, path(), found).await?;
             }
         }
         Ok(if directory.is_commit_status() { 0 } else { compare::count_equal(&readings) as u64 })
@@ -194,13 +205,14 @@ impl Walk {
         Ok(Some((members.map(|(node, _)| node.clone()).collect(), finished)))
     }
 
-    fn is_known(&self, node: &NodeId, path: &str) -> bool {
+    fn has_damage(&self, node: &NodeId, path: &str, filter: impl Fn(&Damage) -> bool) -> bool {
         let snapshot = self.context.shared.snapshot();
         let copy = snapshot.reports.get(node).and_then(|(report, _)| report.server.as_ref()?.copy.as_ref());
-        copy.is_some_and(|copy| copy.damage.iter().any(|damage| damage.is_certain && damage.file == path))
+        copy.is_some_and(|copy| copy.damage.iter().any(|damage| damage.file == path && filter(damage)))
     }
 
-    /// Reads a suspect extent again, in an order that rules out a change in progress, and records any damage.
+    /// Reads a suspect extent again, in an order that rules out a change in progress. Returns the damage by the
+    /// index of its member.
     async fn examine(
         &mut self,
         run: &Run,
@@ -208,10 +220,11 @@ impl Walk {
         (members, finished): (&[NodeId], Finished),
         first: &[&[Page]],
         may_be_torn: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<BTreeMap<usize, Damage>, Failure> {
+        let mut found = BTreeMap::new();
         let (pg, number) = (self.context.local.pg.clone(), extent.file.number);
         if identify(&pg, directory, &[number], Lock::None).await?.is_empty() {
-            return Ok(());
+            return Ok(found);
         }
         if may_be_torn && !self.has_checkpointed {
             self.checkpoint().await?;
@@ -226,12 +239,12 @@ impl Walk {
         let mut second: Vec<Reading> = self.ask_all(primary, read(None)).await?;
         second.extend(self.ask_all(standbys, read(Some(pg.flush_wal().await?))).await?);
         let Some(relation) = identify(&pg, directory, &[number], Lock::Share).await?.remove(&number) else {
-            return Ok(());
+            return Ok(found);
         };
         let last: Vec<Reading> = self.ask_all(primary, read(None)).await?;
         // A commit that replaces the file reaches the standbys before it is visible here.
         if identify(&pg, directory, &[number], Lock::None).await?.is_empty() {
-            return Ok(());
+            return Ok(found);
         }
         // VACUUM may have removed old files of `pg_xact` meanwhile.
         let is_unchanged = self.readers(directory).await?.is_some_and(|(_, now)| now.from == finished.from);
@@ -241,7 +254,6 @@ impl Walk {
                 why: "the cluster has changed during the comparison".into(),
             });
         }
-        let mut found = BTreeMap::new();
         for (at, blame) in (Rereading { first, second: &second, primary_last: &last[0].pages }).confirmed() {
             let damage = Damage {
                 file: directory.path(extent.file),
@@ -256,8 +268,17 @@ impl Walk {
                 *known = damage;
             }
         }
+        Ok(found)
+    }
+
+    async fn record(
+        &self,
+        members: &[NodeId],
+        path: String,
+        found: BTreeMap<usize, Damage>,
+    ) -> Result<(), Failure> {
         if !found.is_empty() && found.values().all(|damage| damage.is_certain) {
-            self.ask_all::<()>(members, VerifyCall::Decided(directory.path(extent.file))).await?;
+            self.ask_all::<()>(members, VerifyCall::Decided(path)).await?;
         }
         for (member, damage) in found {
             self.ask_all::<()>(&members[member..=member], VerifyCall::Record(damage)).await?;
