@@ -42,6 +42,11 @@ def backups() -> Json:
     return {"backups": {"last_backup_ms": FAILOVER_MS + 6 * HOUR_MS, "last_archived_ms": archived_ms, "last_verified_ms": None}}
 
 
+def verified(host: str) -> Json:
+    first, *others = status(host)["members"]
+    return {"members": [first | {"verified_ms": FAILOVER_MS + 5 * HOUR_MS}, *others]}
+
+
 def applications() -> Json:
     who = {"user": "<b>shop</b>", "database": "orders", "on_primary": True}
     counts = {"clients": 40, "active": 20, "waiting": 12, "servers": 20}
@@ -113,7 +118,8 @@ def mock_agent(older: bool) -> Iterator[str]:
         def stream(self) -> None:
             self.begin("text/event-stream")
             self.event("agent", {"node": OLD_PRIMARY, "at_ms": time.time() * 1000, "page": 1})
-            self.event("status", status(self.headers["Host"]) | ({} if older else backups() | applications()))
+            host = self.headers["Host"]
+            self.event("status", status(host) | ({} if older else backups() | applications() | verified(host)))
             self.event("history", events(older))
             while not stopped.wait(1):
                 self.event("drill", None)

@@ -18,6 +18,7 @@ use crate::harness::{
 };
 use crate::proxy::client;
 use crate::random::Random;
+use crate::storage::is_recloned_by;
 
 const PAGE: u64 = 8192;
 const DAMAGED: &str = "TAN1200";
@@ -332,11 +333,63 @@ async fn check_rewind(cluster: &TestCluster) {
     assert!(try_tanist(cluster, &["reinit", old.name.as_str()]).unwrap_err().contains("TAN1202"));
 }
 
+/// The third member decides although the pages are still only in its shared buffers.
+async fn check_recent_table(cluster: &TestCluster) {
+    let primary = cluster.leader().await;
+    let (file, bad) = (create_table(cluster, &primary, "recent"), cluster.standby().await);
+    let end = local_sql(cluster, &primary, "CHECKPOINT; SELECT pg_current_wal_lsn()");
+    let replayed = format!("SELECT pg_last_wal_replay_lsn() >= '{end}'");
+    wait_until(|| local_sql(cluster, &bad, &replayed) == "t", "the checkpoint").await;
+    local_sql(cluster, &bad, "CHECKPOINT");
+    cluster.stage.stop(&bad);
+    open(cluster, &bad, &file).set_len(5 * PAGE).unwrap();
+    cluster.stage.start(&bad).unwrap();
+    let status = cluster.wait_until("a verdict", |status| has_problem(status, DAMAGED, &bad)).await;
+    assert!(!has_problem(&status, "TAN1201", &primary), "{status:?}");
+    cluster.reinit(&bad).await;
+    cluster.wait_until("the repair", |s| s.why_unsettled().is_none() && !has_problem(s, DAMAGED, &bad)).await;
+}
+
+/// A backup that lacks pages does not replace a copy that has them, but an intact backup does.
+async fn check_clone_from_backup(cluster: &TestCluster) {
+    let (primary, standby) = (cluster.leader().await, cluster.standby().await);
+    let file = create_table(cluster, &primary, "payments");
+    let (dir, backup) = (cluster.stage.plan.node_dir(&standby), cluster.stage.plan.dir.join("backup"));
+    let mut command = Command::new(cluster.stage.plan.pg_bin.join("pg_basebackup"));
+    command.args(["-c", "fast", "-U", "postgres", "-p", &primary.postgres.to_string(), "-h"]);
+    command.arg(cluster.stage.plan.node_dir(&primary).join("run")).arg("-D").arg(&backup);
+    assert!(command.status().unwrap().success());
+    fs::write(backup.join("restored"), "").unwrap();
+    assert!(Command::new("chmod").args(["-R", "a+rX"]).arg(&backup).status().unwrap().success());
+    let restore = format!("cp -r {}/. $PGDATA && chmod -R go= $PGDATA", backup.display());
+    let section = format!("\n[replica]\nmethods = ['command']\ncommand = ['/bin/sh', '-c', '{restore}']\n");
+    let config = fs::read_to_string(dir.join("tanist.toml")).unwrap();
+    let restart_with = async |config: &str| {
+        cluster.stage.stop(&standby);
+        fs::write(dir.join("tanist.toml"), config).unwrap();
+        cluster.stage.start(&standby).unwrap();
+        cluster.whole().await;
+    };
+    restart_with(&(config.clone() + &section)).await;
+    for is_intact in [true, false] {
+        if !is_intact {
+            File::options().write(true).open(backup.join(&file)).unwrap().set_len(5 * PAGE).unwrap();
+        }
+        assert_eq!(verify(cluster, &[]), BTreeSet::new());
+        is_recloned_by(cluster, &standby, async || cluster.reinit(&standby).await).await;
+        assert_eq!(path(cluster, &standby, "restored").exists(), is_intact);
+        assert_eq!(local_sql(cluster, &standby, "SELECT count(note) FROM payments"), "4000");
+    }
+    restart_with(&config).await;
+}
+
 #[test]
 fn damaged_copy_is_not_promoted_and_replaces_no_other() {
     run_test(async {
         let cluster = TestCluster::begin("damaged", 3).await;
         cluster.whole().await;
+        check_recent_table(&cluster).await;
+        check_clone_from_backup(&cluster).await;
         check_checksum_failure(&cluster).await;
         check_rewind(&cluster).await;
         cluster.end().await;

@@ -25,7 +25,7 @@ fn server_directory(path: PathBuf) -> PathBuf {
 }
 
 /// Runs `cause` and waits until `node` streams again with none of the files of its old copy.
-async fn is_recloned_by(cluster: &TestCluster, node: &PlannedNode, cause: impl AsyncFnOnce()) {
+pub async fn is_recloned_by(cluster: &TestCluster, node: &PlannedNode, cause: impl AsyncFnOnce()) {
     let pgdata = cluster.stage.plan.node_dir(node).join("pgdata");
     // Use a subdirectory, because a re-clone keeps unknown files directly in a symlinked `pg_wal`.
     let old = [pgdata.join("base/old"), pgdata.join("pg_wal/archive_status/old")];

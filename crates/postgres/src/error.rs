@@ -48,6 +48,10 @@ pub enum Error {
          replica.methods"
     )]
     BadCopy(String),
+    #[error(
+        "TAN0490: the backup lacks pages of {0} that this member has, so it is not used. Take a full backup"
+    )]
+    BackupLacksPages(String),
     #[error("TAN0491: could not restore {file} from the WAL archive: {why}")]
     Archive { file: String, why: String },
     #[error("TAN0492: tablespace {name} would overwrite {}, which may belong to another server. Remove it, \
@@ -162,6 +166,7 @@ impl Error {
             | Self::FirstStart(_)
             | Self::ProgramFailed { .. }
             | Self::BadCopy(_)
+            | Self::BackupLacksPages(_)
             | Self::PrimaryMayBeDamaged { .. }
             | Self::Archive { .. }
             | Self::TablespaceTaken { .. }

@@ -167,6 +167,40 @@ fn a_damaged_backup_is_replaced_and_invalid_pages_do_not_expire_the_last_good_on
     });
 }
 
+#[test]
+fn damage_suspends_expiry_and_the_restore_test_finds_a_row_that_an_index_lacks() {
+    run_test(async {
+        let (cluster, repository) = quiet_cluster("expiry-damage").await;
+        enable(&cluster, &repository, &MANUAL).await;
+        let primary = cluster.leader().await;
+        let intact = backup(&cluster, &["now", "--full"]).await;
+        create_table_with_invalid_page(&cluster).await;
+        assert_eq!(command(&cluster, &["verify", "--rate", "0"]).output().unwrap().status.code(), Some(3));
+        // The page in the shared buffers is written again, so the next backups have valid checksums.
+        sql(&cluster, &primary, "INSERT INTO t VALUES (2); CHECKPOINT");
+        // Expiry follows a backup, and precedes the next.
+        for _ in 0..3 {
+            backup(&cluster, &["now", "--full"]).await;
+        }
+        assert!(labels(&cluster).contains(&intact));
+        stdout(&mut command(&cluster, &["verify", "--rate", "0"]));
+        backup(&cluster, &["now", "--full"]).await;
+        wait_until(|| labels(&cluster).len() == 2, "the older backups to expire").await;
+
+        if cluster.stage.plan.pg_bin.join("pg_amcheck").exists() {
+            let ready = |is_ready| {
+                format!("UPDATE pg_index SET indisready = {is_ready} WHERE indrelid = 't'::regclass")
+            };
+            for statement in
+                ["CREATE INDEX ON t (n)", &ready(false), "INSERT INTO t VALUES (3)", &ready(true)]
+            {
+                sql(&cluster, &primary, statement);
+            }
+            assert_fails(command(&cluster, &["backup", "verify"]), "lacks matching index tuple");
+        }
+    });
+}
+
 /// Creates the table `t` with one row, and overwrites part of its page on the primary's disk.
 pub async fn create_table_with_invalid_page(cluster: &TestCluster) {
     let primary = cluster.leader().await;

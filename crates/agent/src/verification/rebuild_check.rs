@@ -7,16 +7,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::election_state::RebuildMethod;
-use cluster::report::Damage;
-use cluster::{Lineage, Lsn, NodeId, Term};
+use cluster::report::{Damage, ServerReport};
+use cluster::{Lsn, NodeId, Term};
 use os::sync::Mutex;
 use peers::Peers;
 use postgres::blocking::off_loop;
 use postgres::copy::DataFiles;
 use postgres::{Error, LocalServer, Result};
 use serde::de::DeserializeOwned;
-use verify::commit_status::Finished;
-use verify::files::{Directory, Extent, FileId, Listing, Sizes};
+use verify::files::{FileId, Listing};
 
 use crate::base::snapshot::Snapshot;
 use crate::rpc::{PeerCall, SLOW_CALL_LIMIT, VerifyCall, call_agent_within};
@@ -39,8 +38,9 @@ pub(crate) async fn run(
     if files.sysid() != state.sysid || state.members.get(me).is_some_and(|member| member.reinit) {
         return Ok(());
     }
-    // A new agent has not published a report of its own yet.
-    let own = local.prober.probe().await.server;
+    // Unreadable WAL is no reason to give up the data files.
+    let unscanned = || ServerReport { sysid: files.sysid(), ..ServerReport::default() };
+    let own = local.prober.identify_data().await.unwrap_or_else(|_| unscanned());
     let report = snapshot.reports.get(primary).map(|(report, _)| report);
     let (Some(theirs), Some(member)) =
         (report.and_then(|report| report.server.as_ref()), state.members.get(primary))
@@ -68,22 +68,13 @@ pub(crate) async fn run(
         files: Arc::new(files),
         peers,
         address: &member.addresses.peers,
-        fork: fork(&local.pg.lineage(), &theirs.lineage),
+        fork: local.pg.lineage().common_end(Lsn(u64::MAX), &theirs.lineage).unwrap_or(Lsn::ZERO),
     };
     tracing::info!(fork = %check.fork, redo = %check.files.redo, "comparing the sizes of the data files with {primary}");
     let Some(relation) = check.find_loss().await? else { return Ok(()) };
     let why = format!("lacks pages of {relation} that its WAL does not account for");
     *LAST_REFUSAL.lock() = Some((term, Instant::now(), why.clone()));
     Err(refusal(why))
-}
-
-/// The position up to which the two histories are the same.
-fn fork(own: &Lineage, primary: &Lineage) -> Lsn {
-    let timelines = own.ancestors.iter().map(|branch| branch.timeline).chain([own.timeline]);
-    let Some(common) = timelines.take_while(|timeline| primary.contains(*timeline)).last() else {
-        return Lsn::ZERO;
-    };
-    own.end_of(common).into_iter().chain(primary.end_of(common)).min().unwrap_or(Lsn(u64::MAX))
 }
 
 struct Check<'a> {
@@ -105,8 +96,7 @@ impl Check<'_> {
                     self.ask(VerifyCall::List { directory: directory.clone(), from }).await?;
                 let (files, own, fork) = (self.files.clone(), directory.clone(), self.fork);
                 let short;
-                (short, next) =
-                    off_loop(move || Ok(shorter_there(&files, &own, (from, theirs), fork))).await?;
+                (short, next) = off_loop(move || Ok(files.shorter_in(&own, (from, theirs), fork))).await?;
                 if short.is_empty() {
                     continue;
                 }
@@ -128,28 +118,4 @@ impl Check<'_> {
             Error::Canceled(format!("could not compare the data files with the primary's ({why})"))
         })
     }
-}
-
-/// The files in which the primary lacks pages of the common history, with its sizes, and the start of the next listing.
-fn shorter_there(
-    files: &DataFiles,
-    directory: &Directory,
-    (from, theirs): (FileId, Listing),
-    fork: Lsn,
-) -> (Vec<(FileId, Option<u32>)>, Option<FileId>) {
-    let sizes = Sizes::merge(&[files.list(directory, from).unwrap_or_default(), theirs]);
-    let mut short = Vec::new();
-    for (file, copies) in sizes.files.iter().filter(|(_, copies)| copies[0] > copies[1]) {
-        let pages = files
-            .read(
-                directory,
-                &Extent::samples(*file, copies[1].unwrap_or(0), copies[0].unwrap_or(0)),
-                Finished::default(),
-            )
-            .unwrap_or_default();
-        if pages.iter().any(|page| page.lsn().is_some_and(|lsn| lsn <= fork.0)) {
-            short.push((*file, copies[1]));
-        }
-    }
-    (short, sizes.next)
 }

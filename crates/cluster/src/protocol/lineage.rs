@@ -102,6 +102,16 @@ impl Lineage {
         fork
     }
 
+    /// The position at which WAL with this history, which ends at `end`, leaves its last timeline in common with
+    /// `other`; `None` if there is no such timeline.
+    #[must_use]
+    pub fn common_end(&self, end: Lsn, other: &Self) -> Option<Lsn> {
+        let timelines = self.ancestors.iter().map(|branch| branch.timeline).chain([self.timeline]);
+        let common = timelines.take_while(|timeline| other.contains(*timeline)).last()?;
+        let own_end = self.end_of(common).unwrap_or(end);
+        Some(other.end_of(common).map_or(own_end, |end| end.min(own_end)))
+    }
+
     /// Whether an election accounts for every timeline switch in this history.
     ///
     /// Empty placeholder timelines are ignored, and so is the history before the first of the `elections`, or before

@@ -1,7 +1,7 @@
 //! Clones the database into the staging directory, with the first of the host's methods that works.
 //!
-//! A backup may belong to another cluster or an abandoned timeline, or be older than any available WAL. These
-//! cases are detected here, while the next method can still be tried.
+//! A backup may belong to another cluster or an abandoned timeline, lack pages, or be older than any available
+//! WAL. These cases are detected here, while the next method can still be tried.
 //!
 //! The old data directory is untouched, except by `prepare_copy` when the two copies do not fit.
 
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster::report::Progress;
-use cluster::{Lsn, Timeline};
+use cluster::{Lineage, Lsn, Timeline};
 use os::durable;
 use tokio::time::sleep;
 use wal::ScanStart;
@@ -22,6 +22,7 @@ use crate::command::watched::progress;
 use crate::command::{command, watched, without_secrets};
 use crate::config::replica::{CloneMethod, ReplicaMethods};
 use crate::error::{Error, Result};
+use crate::observe::copy::DataFiles;
 use crate::rebuild::Rebuilder;
 use crate::rebuild::plan::ClonePlan;
 use crate::rebuild::space::tree_bytes;
@@ -60,9 +61,9 @@ impl Rebuilder {
     ) -> Result<()> {
         let mut made = Err(Error::BadCopy("no clone method is configured".to_string()));
         let from_primary = [CloneMethod::Basebackup];
-        let methods =
+        let mut methods =
             if params.is_needed && self.pg.has_data() { &from_primary[..] } else { &params.replica.methods };
-        for method in methods {
+        while let [method, rest @ ..] = methods {
             report_progress(progress("clone", Some(0), &format!("starting {}", method.as_ref())));
             made = self.copy_by(method, params, plan, report_progress).await;
             let Err(why) = &made else {
@@ -71,6 +72,7 @@ impl Rebuilder {
             };
             tracing::warn!(%why, "clone method {} failed", method.as_ref());
             self.clear_copy(plan)?;
+            methods = if matches!(why, Error::BackupLacksPages(_)) { &from_primary } else { rest };
         }
         made
     }
@@ -177,12 +179,34 @@ impl Rebuilder {
                 "its timeline {timeline} has diverged from the primary's history"
             )));
         }
+        self.compare_with_old_data(fresh, backup_start(&label).unwrap_or(control.redo), &remote.lineage)
+            .await?;
         remote.install_histories(fresh, self.pg.site.run_as)?;
         let from = own.map(|own| own.end).or_else(|| backup_start(&label)).unwrap_or(control.redo);
         self.fetch_for_copy(fresh, from, &remote, params, report_progress).await?;
         // A custom command may not have flushed its files.
         let args = ["--sync-only".to_string(), format!("--pgdata={}", fresh.display())];
         watched::run_quiet("initdb", self.pg.program("initdb", &args), STALL_LIMIT).await
+    }
+
+    /// Keeps a backup that began at `start` from replacing data that it should have, but lacks.
+    async fn compare_with_old_data(&self, fresh: &Path, start: Lsn, primary: &Lineage) -> Result<()> {
+        let (pgdata, fresh) = (self.pg.site.dir.pgdata(), fresh.to_owned());
+        let fork = self.pg.lineage().common_end(Lsn(u64::MAX), primary).unwrap_or(Lsn::ZERO);
+        off_loop(move || {
+            let (Ok(old), backup) = (DataFiles::open(&pgdata), DataFiles::open(&fresh)?) else {
+                return Ok(());
+            };
+            // Data that is older than the backup may have pages that were removed for a good reason.
+            if old.sysid() != backup.sysid() || old.redo.min(fork) < start {
+                return Ok(());
+            }
+            match old.find_loss_in(&backup, start)? {
+                Some(file) => Err(Error::BackupLacksPages(file)),
+                None => Ok(()),
+            }
+        })
+        .await
     }
 }
 

@@ -258,10 +258,6 @@ impl Rebuilder {
 
 /// The first position at which the local history differs from `source`.
 fn divergence(own: &WalPosition, source: &Lineage) -> Result<Lsn> {
-    let timelines = own.lineage.ancestors.iter().map(|branch| branch.timeline).chain([own.lineage.timeline]);
-    let Some(common) = timelines.take_while(|timeline| source.contains(*timeline)).last() else {
-        return Err(Error::UnsafeRewind("it has no timeline in common with the primary"));
-    };
-    let own_end = own.lineage.end_of(common).unwrap_or(own.end);
-    Ok(source.end_of(common).map_or(own_end, |end| end.min(own_end)))
+    let end = own.lineage.common_end(own.end, source);
+    end.ok_or(Error::UnsafeRewind("it has no timeline in common with the primary"))
 }

@@ -11,7 +11,7 @@ use cluster::Lsn;
 use nix::libc::{EBADMSG, EILSEQ, EIO, ENODATA, EUCLEAN, O_DIRECT};
 use verify::Page;
 use verify::commit_status::{Finished, PAGES_PER_FILE};
-use verify::files::{BATCH_PAGES_MAX, Directory, Extent, FileId, LISTED_MAX, Listing};
+use verify::files::{BATCH_PAGES_MAX, Directory, Extent, FileId, LISTED_MAX, Listing, Sizes};
 use verify::run::Scope;
 use wal::control_file::ControlFile;
 
@@ -90,6 +90,43 @@ impl DataFiles {
             }
         }
         Ok(Listing { files, next })
+    }
+
+    /// The files in which another copy, listed from `from` on, lacks pages that were last changed by `until`. Returns
+    /// their sizes there, and the start of the next listing. A local file that cannot be read is left out.
+    #[must_use]
+    pub fn shorter_in(
+        &self,
+        directory: &Directory,
+        (from, theirs): (FileId, Listing),
+        until: Lsn,
+    ) -> (Vec<(FileId, Option<u32>)>, Option<FileId>) {
+        let sizes = Sizes::merge(&[self.list(directory, from).unwrap_or_default(), theirs]);
+        let mut short = Vec::new();
+        for (file, copies) in sizes.files.iter().filter(|(_, copies)| copies[0] > copies[1]) {
+            let samples = Extent::samples(*file, copies[1].unwrap_or(0), copies[0].unwrap_or(0));
+            let pages = self.read(directory, &samples, Finished::default()).unwrap_or_default();
+            if pages.iter().any(|page| page.lsn().is_some_and(|lsn| lsn <= until.0)) {
+                short.push((*file, copies[1]));
+            }
+        }
+        (short, sizes.next)
+    }
+
+    /// Names a file in which `backup`, which began at `start`, lacks pages that have not changed here since then.
+    pub(crate) fn find_loss_in(&self, backup: &Self, start: Lsn) -> Result<Option<String>> {
+        // A database that is copied as files keeps the LSNs of its template, and may be newer than the backup.
+        for directory in backup.directories()?.iter().filter(|directory| !directory.is_commit_status()) {
+            let mut next = Some(FileId::default());
+            while let Some(from) = next {
+                let short;
+                (short, next) = self.shorter_in(directory, (from, backup.list(directory, from)?), start);
+                if let Some((file, _)) = short.first() {
+                    return Ok(Some(directory.path(*file)));
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// The size of `scope`, in pages.
