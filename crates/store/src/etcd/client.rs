@@ -280,6 +280,9 @@ impl EtcdClient {
                 Ok(answer) => return Ok((turn, answer)),
                 Err(why) => why,
             };
+            if matches!(why, EndpointError::Timeout) {
+                self.endpoint(turn).doubt_token();
+            }
             let (of, why) =
                 reason.filter(|(_, earlier)| earlier.weight() > why.weight()).unwrap_or((turn, why));
             self.next_endpoint(turn);

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -77,6 +77,7 @@ pub struct Endpoint {
 struct Login {
     /// The token from the last login.
     token: Option<String>,
+    renewed: Option<Instant>,
     /// The login runs in its own task, so that it completes even if the request that started it times out.
     pending: Option<JoinHandle<Result<Option<String>, EndpointError>>>,
 }
@@ -127,6 +128,16 @@ impl Endpoint {
         Ok(ResponseStream { _connection: connection, token, response: answer, unread: Vec::new() })
     }
 
+    /// Makes the next request log in again, unless the token is new. An etcd that was restored from a snapshot does not
+    /// reject a later token, but waits until its log reaches the token's index.
+    pub fn doubt_token(&self) {
+        if let Ok(mut login) = self.login.try_lock()
+            && login.renewed.is_some_and(|at| at.elapsed() >= LOGIN_LIMIT)
+        {
+            login.token = None;
+        }
+    }
+
     /// The version of the etcd server. It needs no login.
     pub async fn version(&self, config: &EtcdOptions) -> Result<String, EndpointError> {
         let mut connection = self.connection(config).await?;
@@ -172,6 +183,7 @@ impl Endpoint {
         let ended = pending.await;
         login.pending = None;
         login.token = ended.map_err(EndpointError::other)??;
+        login.renewed = Some(Instant::now());
         Ok(login.token.clone())
     }
 
