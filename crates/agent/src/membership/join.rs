@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster::command::{Addresses, Change, Command, Member, MemberState};
 use cluster::{ClusterState, NodeId, StoreId, StoreRelation};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use host_config::HostConfig;
 use peers::Peers;
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,7 @@ use crate::base::{build, clock};
 
 /// The initial and maximum intervals between join attempts.
 pub const RETRY_INTERVAL: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(3));
+const HEAD_START: Duration = Duration::from_millis(500);
 
 /// A member counts as running if its last heartbeat is more recent than this.
 pub const REACHABLE_MS: u64 = 2_000;
@@ -75,11 +77,18 @@ pub async fn request_join(
     };
     let agents = config.agents_to_ask();
     loop {
-        for address in agents.iter().chain(&retired.others) {
-            match ask_one(config, peers, address, &request).await {
+        // A lost host takes seconds to time out, so each address only gets a head start over the next.
+        let ask = async |(turn, address): (u32, &String)| {
+            tokio::time::sleep(HEAD_START * turn).await;
+            ask_one(config, peers, address, &request).await.map_err(|why| (address.clone(), why))
+        };
+        let mut asked: FuturesUnordered<_> =
+            (0..).zip(agents.iter().chain(&retired.others)).map(ask).collect();
+        while let Some(answer) = asked.next().await {
+            match answer {
                 Ok(member) => return member,
-                Err(why) if why == logged => {}
-                Err(why) => {
+                Err((_, why)) if why == logged => {}
+                Err((address, why)) => {
                     tracing::warn!(%address, %why, "could not join the cluster yet");
                     logged = why;
                 }
