@@ -25,10 +25,16 @@ const PAUSE: Duration = Duration::from_secs(20);
 pub(crate) async fn run(dispatcher: Dispatcher) {
     let (me, shared) = (&dispatcher.context.config.name, &dispatcher.context.shared);
     let mut confirmation = Confirmation::default();
-    let mut due = Instant::now() + SHORT_INTERVAL;
+    let (mut examined, mut interval) = (Instant::now(), SHORT_INTERVAL);
     loop {
         shared.periodic.rest(PAUSE).await;
-        if Instant::now() < due {
+        // The findings may be those of a former primary.
+        let accepted = shared.state().settings.accepted_problems.clone();
+        let is_open = |problem: &Problem| !accepted.contains(&problem.key().to_string());
+        if shared.inbox.examination.lock().iter().flat_map(|last| &last.problems).any(is_open) {
+            interval = SHORT_INTERVAL;
+        }
+        if examined.elapsed() < interval {
             continue;
         }
         let status = shared.status(&shared.aged());
@@ -41,11 +47,9 @@ pub(crate) async fn run(dispatcher: Dispatcher) {
         // A critical finding is confirmed too, because the members were not examined at the same moment.
         confirmation.confirm_all(&mut problems, &facts.status.problems, clock::now());
         if problems.len() == found {
-            let accepted = &shared.state().settings.accepted_problems;
-            let is_open = |problem: &Problem| !accepted.contains(&problem.key().to_string());
-            due = Instant::now() + if problems.iter().any(is_open) { SHORT_INTERVAL } else { INTERVAL };
+            (examined, interval) = (Instant::now(), INTERVAL);
         }
-        let problems = unattended::limited(problems, &shared.state().settings.accepted_problems);
+        let problems = unattended::limited(problems, &accepted);
         let mut last = shared.inbox.examination.lock();
         if last.as_ref().map_or(&[][..], |last| &last.problems) != problems {
             // The time keeps the order after all members have restarted.
