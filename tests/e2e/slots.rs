@@ -8,6 +8,7 @@ use playground::layout::PlannedNode;
 
 use crate::harness::{TestCluster, local_sql, run_test, tanist, try_local_sql, wait_until};
 use crate::operations::release;
+use crate::random::Random;
 
 const READ: &str = "SELECT data FROM pg_logical_slot_get_changes('cdc', NULL, NULL)";
 
@@ -18,8 +19,8 @@ fn rows(text: &str) -> BTreeSet<u32> {
 }
 
 fn has_copy(cluster: &TestCluster, node: &PlannedNode) -> bool {
-    let copy =
-        "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc' AND synced AND NOT temporary";
+    let copy = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc' AND synced AND NOT temporary \
+        AND invalidation_reason IS NULL";
     try_local_sql(cluster, node, copy).is_ok_and(|n| n == "1")
 }
 
@@ -43,6 +44,63 @@ fn logical_subscriber_misses_no_change_across_a_failover() {
         tanist(&cluster, &["settings", "set", "wal_level=logical"]);
         tanist(&cluster, &["restart"]);
         check_synchronized_slot(&cluster).await;
+        cluster.end().await;
+    });
+}
+
+/// A stopped consumer's slot survives switchovers, and a failover that loses it is reported.
+#[test]
+fn soak_slot_of_a_stopped_consumer_is_kept_or_reported_on_18() {
+    run_test(async {
+        let cluster = TestCluster::begin_with("slot-search", |o| o.pg_bin = Some(release("18"))).await;
+        tanist(&cluster, &["settings", "set", "wal_level=logical"]);
+        tanist(&cluster, &["restart"]);
+        let (mut random, mut lost) = (Random::new(1), 0);
+        let exists = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc' AND NOT temporary \
+            AND invalidation_reason IS NULL";
+        for round in 0..12 {
+            let first = cluster.leader().await;
+            if local_sql(&cluster, &first, exists) == "0" {
+                let _ = try_local_sql(&cluster, &first, "SELECT pg_drop_replication_slot('cdc')");
+                local_sql(
+                    &cluster,
+                    &first,
+                    "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding', false, false, true)",
+                );
+            }
+            read_until_copied(&cluster, &first, &mut BTreeSet::new()).await;
+            cluster.wait_until("no lost slot", |s| s.problems.iter().all(|one| one.code != "TAN1107")).await;
+            for _ in 0..random.below(4) {
+                let work = [
+                    "CREATE TABLE scrap (); DROP TABLE scrap",
+                    "CHECKPOINT",
+                    "VACUUM",
+                    "SELECT pg_switch_wal()",
+                ];
+                local_sql(&cluster, &first, random.choose(&work));
+            }
+            let is_crash = random.below(4) == 0;
+            if is_crash {
+                cluster.lose_leader().await
+            } else {
+                cluster.hand_over().await
+            }
+            cluster.whole().await;
+            let term = cluster.term().await;
+            tanist(&cluster, &["failover", "--to", first.name.as_str(), "--yes"]);
+            cluster.next_term(term).await;
+            if local_sql(&cluster, &first, exists) == "0" {
+                assert!(is_crash, "seed {}, round {round}: a switchover has lost the slot", random.seed);
+                cluster
+                    .wait_until("the report", |s| s.problems.iter().any(|one| one.code == "TAN1107"))
+                    .await;
+                lost += 1;
+            } else {
+                local_sql(&cluster, &first, READ);
+            }
+            cluster.whole().await;
+        }
+        println!("seed {}: lost and reported in {lost} rounds", random.seed);
         cluster.end().await;
     });
 }
@@ -104,7 +162,11 @@ async fn check_synchronized_slot(cluster: &TestCluster) {
     check_delay_suspends_copying(cluster, &first).await;
     read_until_copied(cluster, &first, &mut seen).await;
     // The former primary's original slot must be replaced by a synchronized copy.
+    // The consumer is stopped meanwhile, and catalog rows that it needs become dead.
+    ask("CREATE TABLE scrap (); DROP TABLE scrap");
+    ask("CHECKPOINT");
     cluster.hand_over().await;
+    wait_until(|| has_copy(cluster, &first), "a copy on the former primary").await;
     let leader = cluster.leader().await;
     read_until_copied(cluster, &leader, &mut seen).await;
     check_decoding_continues_after_failover(cluster, &leader, seen).await;

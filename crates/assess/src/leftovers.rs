@@ -41,10 +41,7 @@ pub(crate) fn remaining_work(observed: &Observed<'_>) -> Vec<String> {
 pub(crate) fn lost_slots(observed: &Observed<'_>, _: &Status) -> Vec<Problem> {
     let mut all = Vec::new();
     for (node, left) in reported(observed).filter(|(_, left)| !left.lost_slots.is_empty()) {
-        let what = format!(
-            "a failover during an upgrade or a restore lost the logical slots {}",
-            left.lost_slots.join(", ")
-        );
+        let what = format!("a change of primary lost the logical slots {}", left.lost_slots.join(", "));
         let advice = format!(
             "create them again and initialize their consumers, or accept the loss by removing lost-slots.json \
              from data_dir on {node}"

@@ -1,6 +1,6 @@
-//! Reports the logical slots that were lost because a cutover ended in a failover.
+//! Reports the logical slots that were lost in a change of primary, unless a cutover has announced that.
 //!
-//! Any data member may become the next primary, so each keeps the names of the primary's slots during the operation.
+//! Any data member may become the next primary, so each keeps the names of the primary's slots.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,6 @@ use cluster::{ClusterState, Term};
 use os::durable;
 use postgres::blocking::off_loop;
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
 
 use crate::base::context::AgentContext;
 use crate::rpc::{PeerCall, call_other_member};
@@ -28,35 +27,34 @@ struct Record {
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct SlotsBefore {
+    /// The ID of the cutover that was running, or 0.
     operation: u64,
     term: Term,
     names: Vec<String>,
 }
 
 pub(crate) async fn run(context: Arc<AgentContext>) {
-    let mut states = context.store.watch();
     loop {
-        let is_idle = observe(&context).await.is_ok_and(|record| record == Record::default());
-        if !is_idle || context.store.state().cutover.is_some() {
-            sleep(INTERVAL).await;
-        } else if states.wait_for(|state| state.cutover.is_some()).await.is_err() {
-            return;
+        if let Err(why) = observe(&context).await {
+            tracing::debug!(%why, "could not record the primary's logical slots");
         }
+        context.shared.periodic.rest(INTERVAL).await;
     }
 }
 
-async fn observe(context: &AgentContext) -> postgres::Result<Record> {
+async fn observe(context: &AgentContext) -> postgres::Result<()> {
     let file = context.local.site().dir.dir().join(FILE);
     let known: Record = serde_json::from_str(&durable::text_if_exists(&file)?).unwrap_or_default();
     let state = context.store.state();
     let mut record = known.clone();
-    let is_needed = state.cutover.is_some() || record != Record::default();
+    let may_have_slots = context.local.pg.is_logical()? || context.local.site().dir.slot_sync_mark().exists();
+    let is_needed = may_have_slots || state.cutover.is_some() || record != Record::default();
     if is_needed && let Some(names) = primary_slots(context, &state).await {
         record.update(&state, state.is_led_by(&context.config.name), names);
     }
     context.local.prober.update_leftovers(|all| all.lost_slots.clone_from(&record.lost));
     if record == known {
-        return Ok(record);
+        return Ok(());
     }
     let owner = context.local.site().run_as;
     off_loop(move || {
@@ -65,7 +63,7 @@ async fn observe(context: &AgentContext) -> postgres::Result<Record> {
         } else {
             durable::replace(&file, &serde_json::to_vec(&record).expect("names are plain values"), owner)?;
         }
-        Ok(record)
+        Ok(())
     })
     .await
 }
@@ -92,16 +90,16 @@ impl Record {
         }
         if let Some(before) = self.before.take() {
             // An operation that takes effect loses only what its plan has announced.
-            let took_effect = state.epochs.iter().any(|epoch| epoch.id == before.operation);
-            if is_primary && before.term < term && !took_effect {
+            let took_effect = state.epochs.iter().any(|epoch| epoch.term > before.term);
+            let has_followed = state.promoted.as_ref().is_some_and(|promoted| promoted.term > before.term);
+            if is_primary && before.term < term && !took_effect && !has_followed {
                 self.lost.extend(before.names);
             }
         }
         self.lost.retain(|name| !names.contains(name));
-        if let Some(cutover) = &state.cutover
-            && !names.is_empty()
-        {
-            self.before = Some(SlotsBefore { operation: cutover.id, term, names });
+        if !names.is_empty() {
+            let operation = state.cutover.as_ref().map_or(0, |cutover| cutover.id);
+            self.before = Some(SlotsBefore { operation, term, names });
         }
     }
 }

@@ -8,15 +8,18 @@
 //! because the feedback that it needs holds back VACUUM.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use os::durable;
 use os::sync::Mutex;
+use tokio::time::sleep;
 
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::layout::ABANDONED_SLOT;
 use crate::quote::literal;
 use crate::settings::ConfigManager;
+use crate::sql::SqlConnection;
 
 /// Lists the primary's logical slots. Includes those without `failover`, which are never copied and so are
 /// lost at every change of primary.
@@ -28,6 +31,10 @@ const SYNCED: &str = "SELECT slot_name FROM pg_replication_slots WHERE synced AN
 /// Slots left from when this server was primary: a slot created on a standby cannot have `failover`.
 const LEFTOVERS: &str = "SELECT slot_name FROM pg_replication_slots \
     WHERE failover AND NOT synced AND NOT active AND pg_is_in_recovery()";
+
+/// The slot sync worker sleeps for up to 30 s.
+const REPLACEMENT_LIMIT: Duration = Duration::from_secs(35);
+const REPLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct FailoverSlots {
     pg: Arc<Instance>,
@@ -81,16 +88,17 @@ impl FailoverSlots {
     /// A slot that the primary lacks is kept, because it may be the only copy; `tanist doctor` reports it.
     /// Call this only on a standby that streams from a writable primary.
     pub async fn keep_failover_slots(&self, originals: &[String]) -> Result<()> {
+        if self.pg.differences().decodes_on_demand
+            && !originals.is_empty()
+            && self.pg.config().may_copy_slots()
+        {
+            self.sync_on_demand(true).await?;
+        }
         let sql = self.pg.sql().await?;
         let leftovers = sql.column("list its logical slots", LEFTOVERS).await?;
-        for slot in leftovers.iter().filter(|name| originals.contains(name)) {
-            tracing::info!(
-                slot,
-                "dropping a logical slot of this former primary so that it can be synchronized"
-            );
-            let drop_it =
-                format!("SELECT pg_drop_replication_slot({}) WHERE pg_is_in_recovery()", literal(slot));
-            sql.rows("drop a replication slot", &drop_it).await?;
+        let replaced: Vec<&String> = leftovers.iter().filter(|name| originals.contains(name)).collect();
+        if !replaced.is_empty() {
+            self.replace_with_copies(&replaced).await?;
         }
         if !self.pg.config().may_copy_slots() {
             self.forget_unsynced_slots();
@@ -102,8 +110,50 @@ impl FailoverSlots {
         }
         let copies = sql.column("list its logical slots", COPIES).await?;
         *self.unsynced.lock() = originals.iter().filter(|name| !copies.contains(name)).cloned().collect();
-        if self.pg.differences().decodes_on_demand && !originals.is_empty() {
-            self.sync_on_demand(true).await?;
+        Ok(())
+    }
+
+    /// Replaces slots of this former primary with synchronized ones.
+    ///
+    /// PostgreSQL synchronizes a slot only if the standby still retains the WAL and the catalog rows that it needs. A
+    /// temporary duplicate retains them meanwhile, or the slot of a stopped consumer would never return.
+    async fn replace_with_copies(&self, slots: &[&String]) -> Result<()> {
+        let sql = SqlConnection::connect(&self.pg.site.dir, self.pg.port()).await?;
+        let may_copy = self.pg.config().may_copy_slots();
+        for (number, slot) in slots.iter().enumerate() {
+            tracing::info!(
+                slot,
+                "dropping a logical slot of this former primary so that it can be synchronized"
+            );
+            let name = literal(slot);
+            let duplicate =
+                format!("SELECT pg_copy_logical_replication_slot({name}, 'tanist_leftover_{number}', true)");
+            if may_copy && let Err(why) = sql.rows("copy a replication slot", &duplicate).await {
+                tracing::warn!(slot, %why, "the slot cannot be synchronized until its consumer advances");
+            }
+            let drop_it = format!("SELECT pg_drop_replication_slot({name}) WHERE pg_is_in_recovery()");
+            sql.rows("drop a replication slot", &drop_it).await?;
+        }
+        let began = Instant::now();
+        while may_copy && began.elapsed() < REPLACEMENT_LIMIT {
+            // This fails while the slot sync worker runs, which then does the work.
+            let _ = sql.rows("synchronize its slots", "SELECT pg_sync_replication_slots()").await;
+            let copies = sql.column("list its logical slots", COPIES).await?;
+            let lacking: Vec<String> =
+                slots.iter().filter(|slot| !copies.contains(slot)).map(ToString::to_string).collect();
+            if lacking.is_empty() {
+                break;
+            }
+            *self.unsynced.lock() = lacking;
+            // The other copies may need the room.
+            for (number, _) in slots.iter().enumerate().filter(|(_, slot)| copies.contains(slot)) {
+                let drop_it = format!(
+                    "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
+                     WHERE slot_name = 'tanist_leftover_{number}'"
+                );
+                sql.rows("drop a replication slot", &drop_it).await?;
+            }
+            sleep(REPLACEMENT_POLL_INTERVAL).await;
         }
         Ok(())
     }
