@@ -280,6 +280,10 @@ pub enum StandbyCall {
     Keep(String),
     /// Probes the source with this password. Returns a `SourceProbe`.
     Look(Box<Source>, String),
+    /// Counts the receiver's commits from this position on. Returns a `CommitCount`.
+    CountCommits(Lsn),
+    /// When the last commit that the receiver has replayed was made, in Unix milliseconds, or `null`.
+    LastCommit,
     /// Asks the primary whether `role`, with which a standby cluster connects, has this password.
     HasPassword { role: String, password: String },
     /// Creates, on the primary, the role with which a standby cluster connects. Returns whether it did.

@@ -4,6 +4,8 @@
 //! another member sends it to the requester's registered address. Members connect only to the source's
 //! proxies and servers, never to its agents.
 
+pub(crate) mod other_site;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -60,6 +62,9 @@ pub(crate) fn keep_password(dir: &NodeDir, password: &str) -> postgres::Result<(
 }
 
 pub fn password(local: &LocalServer, source: &Source) -> Result<Password, String> {
+    if !source.has_address() {
+        return Err(format!("this cluster has no link to '{}'", source.cluster));
+    }
     let text = std::fs::read_to_string(file(&local.site().dir, &source.password_sha256)).ok();
     let right = text.filter(|text| sha256(text.as_bytes()) == source.password_sha256);
     right
@@ -73,7 +78,7 @@ pub(crate) fn notice(state: &ClusterState) -> Option<String> {
     let follows = state.standby().filter(|f| f.stage == StandbyPhase::Following)?;
     let servers = state.members.values().filter(|m| m.kind == Kind::Data && m.has_membership()).count();
     let notice =
-        StandbyNotice { source: follows.source.cluster.clone(), last_write: follows.last_write, servers };
+        StandbyNotice { source: follows.source.cluster.clone(), last_write: follows.kept_write(), servers };
     Some(json!(notice).to_string())
 }
 
@@ -98,8 +103,9 @@ impl StandbyCluster {
         let text = |e: postgres::Error| e.to_string();
         match asked {
             StandbyCall::Lack => {
-                let source =
-                    &state.follows.as_ref().ok_or("the member has no link to a source cluster")?.source;
+                let former = state.former_source.as_ref().map(|former| &former.source);
+                let source = state.follows.as_ref().map(|follows| &follows.source).or(former);
+                let source = source.ok_or("the member has no link to a source cluster")?;
                 let keep =
                     PeerCall::Standby(StandbyCall::Keep(password(local, source)?.reveal().to_string()));
                 rpc::call_agent(&self.peers, &member.addresses.peers, &keep).await
@@ -115,6 +121,11 @@ impl StandbyCluster {
                 access.discard();
                 Ok(json!(look))
             }
+            StandbyCall::CountCommits(from) => {
+                Ok(json!(local.rebuilder.count_commits(from).await.map_err(text)?))
+            }
+            StandbyCall::LastCommit if state.has_abandoned(local.pg.lineage().timeline) => Ok(Value::Null),
+            StandbyCall::LastCommit => Ok(json!(local.pg.last_replayed_commit_ms().await.map_err(text)?)),
             StandbyCall::HasPassword { role, password } => {
                 let password = Password::new(&password).map_err(text)?;
                 local.roles.link_has_password(&role, password).await.map(Value::Bool).map_err(text)
@@ -159,7 +170,7 @@ impl StandbyCluster {
 
     async fn fetch_password(&self, state: &ClusterState, source: &Source) {
         for (node, member) in state.members.iter().filter(|(_, m)| m.has_membership()) {
-            if password(&self.local, source).is_ok() {
+            if !source.has_address() || password(&self.local, source).is_ok() {
                 return;
             }
             let answer = if *node == self.me {

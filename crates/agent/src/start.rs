@@ -232,6 +232,7 @@ fn spawn_sync_tasks(dispatcher: &Dispatcher, events: &mpsc::UnboundedSender<Cont
         runtime.spawn(verification::coordinator::run(dispatcher.context.clone()));
         runtime.spawn(verification::coordinator::watch_sizes(dispatcher.context.clone()));
         runtime.spawn(verification::ledger::keep(dispatcher.context.clone()));
+        runtime.spawn(dispatcher.standby.clone().watch_other_sites(store.clone()));
         runtime.spawn(cutovers::jobs::run(dispatcher.cutovers.clone()));
         runtime.spawn(cutovers::leftovers::run(dispatcher.cutovers.clone()));
         runtime.spawn(cutovers::lost_slots::run(dispatcher.context.clone()));

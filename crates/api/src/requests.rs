@@ -23,6 +23,9 @@ pub struct SwitchoverBody {
     pub grace_ms: Option<u64>,
     /// Report what would happen without changing anything.
     pub dry_run: bool,
+    /// In a dry run, assume that `to` has neither `no_vote` nor `upstream`, as during a site move.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub assume_vote: bool,
 }
 
 /// A request for a manual failover.
@@ -164,6 +167,16 @@ pub struct CommandOutcome {
     /// A risk of the request, which `said` also mentions. It begins with an error code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
+}
+
+impl CommandOutcome {
+    #[must_use]
+    pub fn with_warning(mut self, warning: Option<String>) -> Self {
+        if let Some(warning) = &warning {
+            self.said += &format!(". Warning: {warning}");
+        }
+        Self { warning, ..self }
+    }
 }
 
 /// The default for `changed`, which older agents omit. It is true because they carry out every request that

@@ -10,6 +10,7 @@ use crate::observed::Observed;
 /// Corrects the status of a standby cluster, which otherwise looks like a cluster in an election.
 pub(crate) fn amend(status: &mut Status, observed: &Observed<'_>) {
     status.promoted = observed.state.promoted.as_ref().map(ToString::to_string);
+    status.links = observed.state.links.iter().cloned().collect();
     let Some(follows) = observed.state.standby() else { return };
     let remote = best_source(observed);
     for member in &mut status.members {
@@ -32,13 +33,16 @@ pub(crate) fn amend(status: &mut Status, observed: &Observed<'_>) {
 
 pub(crate) fn not_streaming(observed: &Observed<'_>, status: &Status) -> Vec<Problem> {
     let Some(source) = &status.source else { return Vec::new() };
+    if observed.state.standby().is_some_and(|follows| !follows.source.has_address()) {
+        return vec![yielded(&source.cluster)];
+    }
     let mut all = Vec::new();
     for member in &status.members {
         let Some(report) = report_of(observed, member) else { continue };
         let why = match (running(report), &member.state) {
             (None, Activity::Stopped | Activity::Quarantined) => continue,
             (None, activity) => format!("it is {activity}"),
-            (Some(server), Activity::Waiting) => why_waiting(server, best_source(observed)).to_string(),
+            (Some(server), Activity::Waiting) => why_waiting(observed, server).to_string(),
             (Some(_), _) => continue,
         };
         all.push(no_wal(report, &source.cluster, &why).on(&member.name));
@@ -46,10 +50,19 @@ pub(crate) fn not_streaming(observed: &Observed<'_>, status: &Status) -> Vec<Pro
     all
 }
 
-fn why_waiting(server: &ServerReport, source: Option<&SourceServer>) -> &'static str {
-    match source {
+fn yielded(other: &str) -> Problem {
+    let what = format!("this cluster accepts no writes, because '{other}' was promoted while it was down");
+    let advice = format!(
+        "if the applications use '{other}', run 'tanist site link' there and 'tanist site follow' here; if they \
+         are to use this cluster, run 'tanist site promote' here"
+    );
+    Problem::new("TAN1303", what, advice)
+}
+
+fn why_waiting(observed: &Observed<'_>, server: &ServerReport) -> &'static str {
+    match best_source(observed) {
         Some(s) if !s.primary => "the source cluster has no primary",
-        Some(s) if s.has_left(&server.lineage, server.end) => "it has to be rewound",
+        Some(s) if observed.state.must_rewind_to(s, &server.lineage, server.end) => "it has to be rewound",
         Some(s) if s.shared(&server.lineage, server.end) < server.end => "it is ahead of the source cluster",
         Some(s) if server.end < s.oldest => "the source cluster has removed the WAL that it needs",
         Some(_) | None => "it is connecting",

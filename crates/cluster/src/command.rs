@@ -312,6 +312,11 @@ impl Change {
             Self::AddRouter { .. } | Self::ForgetRouters { .. } => crate::policy::ROUTER_LEVEL,
             Self::Switchover { grace_ms: Some(_), .. } => crate::policy::SESSION_LEVEL,
             Self::Standby(
+                StandbyChange::Yield { .. }
+                | StandbyChange::Links(_)
+                | StandbyChange::Follow { abandons_own: true, .. },
+            ) => crate::standby_cluster::OTHER_SITE_LEVEL,
+            Self::Standby(
                 StandbyChange::Begin { .. }
                 | StandbyChange::Follow { .. }
                 | StandbyChange::Demoted(_)
@@ -358,11 +363,22 @@ pub enum StandbyChange {
     /// Create a standby cluster. `claim` must be a `Change::Claim`.
     Begin { claim: Box<Change>, source: Source },
     /// Demote this cluster to follow `source`, or change the link of a standby cluster.
-    Follow { term: Term, source: Source, rewinds_below: Timeline },
+    Follow {
+        term: Term,
+        source: Source,
+        rewinds_below: Timeline,
+        #[serde(default)]
+        #[cfg_attr(not(feature = "positional"), serde(skip_serializing_if = "core::ops::Not::not"))]
+        abandons_own: bool,
+    },
     /// The primary has shut down and resigned, which completes the demotion.
     Demoted(Evidence),
     /// An operator requests the promotion of this cluster.
     Promote { term: Term, order: PromotionOrder },
     /// Complete the promotion by electing a primary. `leader` is that member's election report.
     TakeOver { leader: Evidence, rule: SyncRule },
+    /// The elected member declines its promotion, because the standby cluster `to` has taken over.
+    Yield { term: Term, to: String },
+    /// Replace the list of the links that have streamed from this cluster.
+    Links(BTreeSet<String>),
 }

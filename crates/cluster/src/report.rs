@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::fleet::observation::FleetObservation;
 use crate::protocol::election_state::ElectionState;
 use crate::protocol::lineage::Lineage;
-use crate::standby_cluster::SourceProbe;
+use crate::standby_cluster::{LinkSessions, SourceProbe};
 use crate::state::LEVEL;
 use crate::types::problem::in_report;
 use crate::types::{
@@ -402,6 +402,8 @@ pub struct ServerReport {
     /// What verifications have found. Damage also sets `cannot_serve`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<Box<CopyCondition>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub links: Option<Box<LinkSessions>>,
 }
 
 /// What major upgrades and restores in place have left for the operator.

@@ -3,10 +3,11 @@
 //!
 //! ```text
 //!   ordinary ──Follow──▶ Demoting ──Demoted──▶ Following ──Promote──▶ Promoting ──TakeOver──▶ ordinary
-//!                                     Begin ──▶
+//!                              Begin or Yield ──▶
 //! ```
 //! The cluster state holds only a digest of the source's password.
 
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -17,6 +18,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::lineage::Lineage;
 use crate::types::{Lsn, Term, Timeline};
+
+/// The compatibility level from which a cluster remembers its standby clusters and its former source.
+pub const OTHER_SITE_LEVEL: u32 = 7;
 
 /// Connection details of the source cluster that a standby cluster follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -37,6 +41,59 @@ pub struct Source {
     pub password_sha256: String,
 }
 
+impl Source {
+    /// False in a cluster that has yielded to its promoted standby cluster, and has no link to it yet.
+    #[must_use]
+    pub fn has_address(&self) -> bool {
+        !self.proxies.is_empty() || !self.servers.is_empty()
+    }
+}
+
+/// The cluster that this one followed until its promotion.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerSource {
+    pub source: Source,
+    /// In Unix milliseconds.
+    pub promoted_ms: u64,
+}
+
+/// What a promoted cluster tells its former source, as the `application_name` of a session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("promoted {age_s} s ago: {cluster}")]
+pub struct Announcement {
+    pub cluster: String,
+    /// An age does not depend on the clocks of the two sites being equal.
+    pub age_s: u64,
+}
+
+impl Announcement {
+    #[must_use]
+    pub fn parse(application_name: &str) -> Option<Self> {
+        let (age, cluster) = application_name.strip_prefix("promoted ")?.split_once(" s ago: ")?;
+        Some(Self { cluster: cluster.into(), age_s: age.parse().ok()? })
+    }
+}
+
+/// The sessions that other clusters have on a server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LinkSessions {
+    /// The roles of the links that stream WAL.
+    pub streaming: BTreeSet<String>,
+    pub announcement: Option<Announcement>,
+}
+
+/// The commits in a range of WAL. Times are Unix milliseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CommitCount {
+    pub count: u64,
+    pub first_ms: u64,
+    pub last_ms: u64,
+    /// False if part of the range was not read.
+    pub is_complete: bool,
+}
+
 /// The state of a cluster that follows another, or is being demoted to do so.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Follows {
@@ -46,6 +103,10 @@ pub struct Follows {
     pub last_write: Option<WalPoint>,
     /// An operator has agreed to discard WAL that the source lacks, on timelines below this one.
     pub rewinds_below: Timeline,
+    /// An operator has agreed to discard this cluster's own timelines, although the source is on an earlier one.
+    #[serde(default)]
+    #[cfg_attr(not(feature = "positional"), serde(skip_serializing_if = "core::ops::Not::not"))]
+    pub abandons_own: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,6 +197,12 @@ pub struct StandbyNotice {
 }
 
 impl Follows {
+    /// The last write of this cluster, unless its timeline was abandoned.
+    #[must_use]
+    pub fn kept_write(&self) -> Option<WalPoint> {
+        self.last_write.filter(|_| !self.abandons_own)
+    }
+
     /// Whether a promotion from `timeline` undoes the cluster's own demotion.
     #[must_use]
     pub fn reopens(&self, timeline: Timeline) -> bool {
@@ -231,4 +298,6 @@ pub enum StandbyEvent {
     Asked,
     #[display("this cluster no longer follows '{}'; {_0}", _0.source)]
     Promoted(Promoted),
+    #[display("this cluster accepts no writes, because '{_0}' was promoted while it was down")]
+    Yielded(String),
 }

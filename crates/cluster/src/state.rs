@@ -22,9 +22,10 @@ use crate::operation::Operations;
 use crate::plan::ScheduledTask;
 use crate::policy::token::ApiToken;
 use crate::policy::{Durability, Settings};
+use crate::protocol::lineage::Lineage;
 use crate::protocol::sync_rule::ActiveRule;
-use crate::standby_cluster::{Follows, Promoted, StandbyPhase};
-use crate::types::{MemberId, NodeId, Term};
+use crate::standby_cluster::{Follows, FormerSource, Promoted, SourceServer, StandbyPhase};
+use crate::types::{Lsn, MemberId, NodeId, Term, Timeline};
 
 pub use crate::history::HistoryEvent;
 pub use crate::protocol::election::{Election, Opening, Phase};
@@ -75,6 +76,11 @@ pub struct ClusterState {
     pub follows: Option<Box<Follows>>,
     /// The outcome of this cluster's last promotion from a standby cluster.
     pub promoted: Option<Box<Promoted>>,
+    #[cfg_attr(not(feature = "positional"), serde(skip_serializing_if = "Option::is_none"))]
+    pub former_source: Option<Box<FormerSource>>,
+    /// The roles with which standby clusters have streamed from this cluster since it last followed another.
+    #[cfg_attr(not(feature = "positional"), serde(skip_serializing_if = "BTreeSet::is_empty"))]
+    pub links: BTreeSet<String>,
     /// The timeline for the next election. IDs are never reused.
     pub tli_next: u32,
     /// The number of the most recently added synchronous replication rule.
@@ -122,7 +128,7 @@ pub struct ClusterState {
     pub tokens: BTreeMap<String, ApiToken>,
     /// For each `tanist steer` that has reported, the kinds of routers that it updates.
     #[cfg_attr(not(feature = "positional"), serde(skip_serializing_if = "BTreeMap::is_empty"))]
-    pub routers: BTreeMap<String, alloc::collections::BTreeSet<String>>,
+    pub routers: BTreeMap<String, BTreeSet<String>>,
     /// The last events, oldest first.
     pub history: VecDeque<HistoryEvent>,
 }
@@ -415,6 +421,21 @@ impl ClusterState {
     #[must_use]
     pub fn is_demoting(&self) -> bool {
         self.follows.as_ref().is_some_and(|f| f.stage == StandbyPhase::Demoting)
+    }
+
+    /// Whether this standby cluster wrote `timeline` itself, and an operator has agreed to discard it.
+    #[must_use]
+    pub fn has_abandoned(&self, timeline: Timeline) -> bool {
+        self.standby().is_some_and(|follows| follows.abandons_own)
+            && self.own_elections().iter().any(|election| election.tli == timeline)
+    }
+
+    /// Whether WAL that ends at `end` must be rewound to follow `source`. A source on an earlier timeline may be a
+    /// deposed primary, so that needs an operator's consent.
+    #[must_use]
+    pub fn must_rewind_to(&self, source: &SourceServer, lineage: &Lineage, end: Lsn) -> bool {
+        source.has_left(lineage, end)
+            || (self.has_abandoned(lineage.timeline) && !source.lineage.contains(lineage.timeline))
     }
 
     /// The elections that validate timeline histories: those of the current epoch, and since the cluster's last

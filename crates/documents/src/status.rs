@@ -58,6 +58,9 @@ pub struct Status {
     /// Description of the data loss at the last promotion of this cluster from a standby cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promoted: Option<String>,
+    /// The roles with which standby clusters have streamed from this cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub links: Vec<String>,
     /// Description of what the responding agent is waiting for.
     pub waiting: Option<String>,
     /// All members.

@@ -5,6 +5,7 @@
 
 mod follow;
 pub mod forecast;
+pub mod other_site;
 
 use alloc::collections::BTreeSet;
 use core::time::Duration;
@@ -17,6 +18,7 @@ use cluster::{Action, Durability, MemberId, SyncRule};
 
 use crate::election::ranking::Candidate;
 use crate::election::{ballot, fencing};
+use crate::operations::level;
 use crate::state::View;
 use crate::verdict::{Decision, WaitReason};
 
@@ -33,7 +35,11 @@ pub(crate) fn follow(view: &View<'_>) -> Option<Decision> {
         return Some(Decision { action: Some(action), command: quarantine(view), ..Decision::default() });
     }
     Some(match follows.stage {
-        StandbyPhase::Following if view.me.kind == Kind::Data => follow::track(view, follows),
+        StandbyPhase::Following if view.me.kind == Kind::Data => {
+            let decision = follow::track(view, follows);
+            // There is no primary to raise the compatibility level.
+            Decision { command: decision.command.or_else(|| level::raise(view)), ..decision }
+        }
         _ if ballot::must_recruit(view) => Decision::act(view, Action::Recruit { term }),
         StandbyPhase::Promoting(order) if ballot::is_our_turn(view) => conclude(view, follows, order),
         StandbyPhase::Promoting(_) | StandbyPhase::Following | StandbyPhase::Demoting => Decision::default(),
@@ -78,7 +84,8 @@ fn conclude(view: &View<'_>, follows: &Follows, order: PromotionOrder) -> Decisi
         let Some(look) = &view.me.tracking.look else { return Decision::wait(WaitReason::Source) };
         if forecast::source_end(view.state, follows, look) != order.end {
             let (source, rewinds_below) = (follows.source.clone(), follows.rewinds_below);
-            let change = StandbyChange::Follow { term: view.term(), source, rewinds_below };
+            let change =
+                StandbyChange::Follow { term: view.term(), source, rewinds_below, abandons_own: false };
             return Decision::ask(Change::Standby(change));
         }
     }
@@ -97,7 +104,10 @@ fn take_over(view: &View<'_>, order: PromotionOrder) -> Option<Change> {
     let rank = |e: &Evidence| {
         view.state.member(&e.member).filter(|m| m.is_data_voter() && m.leads())?;
         let point = WalPoint { timeline: e.lineage.timeline, lsn: e.position?.lsn };
-        (order.least <= point).then(|| {
+        // A member that has yet to discard the writes of a test is on the later timeline.
+        let is_discarded =
+            view.state.has_abandoned(point.timeline) && !view.state.has_abandoned(order.least.timeline);
+        (order.least <= point && !is_discarded).then(|| {
             Candidate {
                 wal_end: Some(point),
                 ..Candidate::of(view.state, &e.member, view.server_of(&e.member))

@@ -332,10 +332,10 @@ async fn data_is_identified_before_the_server_accepts_connections() {
     let mut server = TestServer::initdb(&pg_bin(), dir.path(), "n1", 1);
     server.start();
     let sysid = server.sql("SELECT system_identifier FROM pg_control_system()");
-    server.sql("ALTER SYSTEM SET hot_standby = off");
     let written = server.lsn("pg_current_wal_lsn()");
     server.stop_fast();
     server.make_standby(None);
+    std::fs::write(server.pgdata.join("postgresql.auto.conf"), "hot_standby = off").unwrap();
     server.spawn();
     wait_until("recovery", || server.log().contains("entering standby mode"));
     let local = attach(dir.path(), &server).await;

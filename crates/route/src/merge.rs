@@ -51,6 +51,8 @@ pub struct MergedRoutes {
     pub handing_over: bool,
     /// The details of a switchover, set while sessions can be moved to the next primary.
     pub handover: Option<Handover>,
+    /// See [`Routes::is_standby_cluster`].
+    pub is_standby_cluster: bool,
     /// Automatic failover is off.
     pub paused: bool,
     /// All members, according to the most authoritative agent.
@@ -87,6 +89,7 @@ impl MergedRoutes {
             leader,
             handing_over,
             handover,
+            is_standby_cluster,
             paused,
             members,
             openings,
@@ -97,7 +100,7 @@ impl MergedRoutes {
         } = self;
         (cluster, leader, openings) == (&other.cluster, &other.leader, &other.openings)
             && *handover == other.handover
-            && *witnessed_loss == other.witnessed_loss
+            && (*witnessed_loss, *is_standby_cluster) == (other.witnessed_loss, other.is_standby_cluster)
             && (*term, *phase, *handing_over, *paused)
                 == (other.term, other.phase, other.handing_over, other.paused)
             && members
@@ -155,6 +158,7 @@ pub fn merge(agents: &BTreeMap<NodeId, AgentRoutes>, before: &MergedRoutes) -> M
         handing_over: leader.is_some() && best.routes.handing_over && fresh(&best),
         handover: best.routes.handover.clone().filter(|_| leader.is_some() && fresh(&best)),
         leader,
+        is_standby_cluster: best.routes.is_standby_cluster,
         paused: best.routes.paused,
         members: best.routes.members.clone(),
         openings: best.routes.openings.clone(),
@@ -241,6 +245,7 @@ mod tests {
         };
         let routes = Routes {
             has_quorum: None,
+            is_standby_cluster: false,
             handover: None,
             cluster: "shop".to_string(),
             from: node(from),

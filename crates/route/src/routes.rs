@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 use cluster::command::{Kind, Member, MemberState};
 use cluster::rds::Observers;
 use cluster::report::{LeaderReport, Report, ServerReport, ServerState};
+use cluster::standby_cluster::StandbyPhase;
 use cluster::state::Phase;
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Term};
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,9 @@ pub struct Routes {
     /// be moved to the next primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
+    /// The cluster follows another, and will have no primary until an operator promotes it.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_standby_cluster: bool,
     /// Automatic failover is off.
     pub paused: bool,
     /// Whether this agent would learn of an election: it reaches etcd, or a majority of the voting members.
@@ -268,6 +272,7 @@ pub fn routes(
         handing_over: (leadership.target.is_some() || state.is_demoting() || state.is_cutting_over())
             && open.is_some_and(leaving),
         handover: None,
+        is_standby_cluster: state.standby().is_some_and(|follows| follows.stage == StandbyPhase::Following),
         paused: leadership.paused,
         has_quorum: Some(voters().filter(|(node, _)| is_heard(node)).count() * 2 > voters().count()),
         members: registered.map(|(n, m)| member(state, n, m, reports.get(n), leading, final_lsn)).collect(),
@@ -418,6 +423,7 @@ impl Routes {
             leader,
             handing_over,
             handover,
+            is_standby_cluster,
             paused,
             has_quorum: _,
             members,
@@ -428,7 +434,7 @@ impl Routes {
         (cluster, from, leader, openings) == (&other.cluster, &other.from, &other.leader, &other.openings)
             && (*term, *phase, *since_ms) == (other.term, other.phase, other.since_ms)
             && *handover == other.handover
-            && *lossy_term == other.lossy_term
+            && (*lossy_term, *is_standby_cluster) == (other.lossy_term, other.is_standby_cluster)
             && (*handing_over, *paused) == (other.handing_over, other.paused)
             && members
                 .iter()

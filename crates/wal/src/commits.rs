@@ -1,8 +1,10 @@
-//! Finds out whether a range of WAL commits anything, and which relations it truncates.
+//! Finds out what a range of WAL commits, and which relations it truncates.
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Instant;
 
+use cluster::standby_cluster::CommitCount;
 use cluster::{Lineage, Lsn};
 
 use crate::control_file::ControlFile;
@@ -35,6 +37,39 @@ fn search(pgdata: &Path, lineage: &Lineage, from: Lsn, to: Lsn) -> Result<bool, 
         }
     }
     Ok(false)
+}
+
+/// Counts the commits between the record boundaries `from` and `to`, as far as it gets by `deadline`. If the WAL at `from`
+/// is gone, begins at the last checkpoint. Tanist's test commits, which hold only a logical message, are left out.
+pub fn count(
+    pgdata: &Path,
+    lineage: &Lineage,
+    (from, to): (Lsn, Lsn),
+    deadline: Instant,
+) -> Result<CommitCount, WalError> {
+    let control = ControlFile::read(pgdata)?;
+    let (pg_wal, form) = (pgdata.join("pg_wal"), control.form()?);
+    let mut pages = SegmentReader::new(&pg_wal, &form, lineage);
+    let is_readable = RecordReader::new(&form, lineage, from).next(&mut pages)?.is_ok();
+    let mut at = if is_readable { from } else { control.redo.max(from) };
+    let mut reader = RecordReader::new(&form, lineage, at);
+    // The open transactions, and whether each has written nothing but such messages.
+    let (mut found, mut open) = (CommitCount::default(), BTreeMap::new());
+    while at < to && Instant::now() < deadline {
+        let Ok(record) = reader.next(&mut pages)? else { break };
+        at = record.end;
+        if !record.makes_transaction_durable() {
+            *open.entry(record.xid).or_insert(true) &= record.is_tanist_message();
+        } else if (record.xid == 0 || open.remove(&record.xid) != Some(true))
+            && let Some(time_us) = record.any_commit_time()
+        {
+            (found.count, found.last_ms) = (found.count + 1, time_us / 1000);
+            if found.count == 1 {
+                found.first_ms = found.last_ms;
+            }
+        }
+    }
+    Ok(CommitCount { is_complete: is_readable && at >= to, ..found })
 }
 
 /// The OIDs of a tablespace and a database, and a file number.

@@ -39,6 +39,8 @@ const TRUNCATE: u8 = 0x20;
 /// Resource manager of hot standby (`RM_STANDBY_ID`), and its list of transactions (`XLOG_RUNNING_XACTS`).
 const RM_STANDBY: u8 = 8;
 const RUNNING_XACTS: u8 = 0x10;
+/// Resource manager of `pg_logical_emit_message` (`RM_LOGICALMSG_ID`).
+const RM_LOGICAL_MESSAGE: u8 = 21;
 /// Tags of the main data, with a length of one and of four bytes (`XLR_BLOCK_ID_DATA_*`).
 const DATA_SHORT: u8 = 255;
 const DATA_LONG: u8 = 254;
@@ -124,6 +126,18 @@ impl Record {
     #[must_use]
     pub fn commit_time(&self) -> Option<u64> {
         if self.is_commit() { self.time() } else { None }
+    }
+
+    /// Like `commit_time`, also for the commit of a prepared transaction.
+    pub(crate) fn any_commit_time(&self) -> Option<u64> {
+        let is_prepared = self.manager == RM_XACT && self.info & XACT_KIND_MASK == COMMIT_PREPARED;
+        if is_prepared { self.time() } else { self.commit_time() }
+    }
+
+    /// Whether this is a logical message with the prefix `tanist` (`xl_logical_message`).
+    pub(crate) fn is_tanist_message(&self) -> bool {
+        self.manager == RM_LOGICAL_MESSAGE
+            && self.main_data().is_some_and(|data| data[24..].starts_with(b"tanist\0"))
     }
 
     /// The name of a restore point, and its time in Unix microseconds.

@@ -13,7 +13,7 @@ use crate::tree::Tree;
 pub const INDEX: &str = "docs/reference/errors/README.md";
 const DIRECTORY: &str = "docs/reference/errors";
 /// The prefix, page and title of each area.
-const AREAS: [(&str, &str, &str); 13] = [
+const AREAS: [(&str, &str, &str); 14] = [
     ("TAN00", "cli.md", "Command line and configuration"),
     ("TAN01", "cluster.md", "Cluster state"),
     ("TAN02", "store.md", "State store"),
@@ -27,6 +27,7 @@ const AREAS: [(&str, &str, &str); 13] = [
     ("TAN10", "backups.md", "Backups and restores"),
     ("TAN11", "cutovers.md", "Major upgrades and restore in place"),
     ("TAN12", "verification.md", "Verification of the copies"),
+    ("TAN13", "sites.md", "Two sites"),
 ];
 
 /// The text under the heading of one code.

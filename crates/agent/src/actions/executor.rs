@@ -326,6 +326,7 @@ impl ActionContext {
         if self.durable_state.current().promoting.is_some_and(|p| p.term >= term) {
             return Err(cancelled_error("promotion was already attempted in this term"));
         }
+        self.yield_to_promoted_cluster(term).await?;
         self.create_first_slots();
         self.local.roles.forget_written();
         if self.hooks.has_pre_promote() {

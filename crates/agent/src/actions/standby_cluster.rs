@@ -3,13 +3,24 @@
 //! The source is probed again before the data directory is changed, because the last observation may be
 //! stale.
 
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use cluster::command::{Change, Command, StandbyChange};
 use cluster::election_state::RebuildMethod;
+use cluster::report::Progress;
 use cluster::standby_cluster::{FollowAction, SourceServer};
 use cluster::{Term, Timeline};
+use failover::forecast::ClusterSnapshot;
+use failover::standby_cluster::other_site;
 use postgres::{CloneParams, Error, Result, SourceCredentials};
+use tokio::time::{sleep, timeout};
 
 use super::context::{ActionContext, precedes_replacement};
+use crate::base::clock::{self, SUBMIT_LIMIT};
 use crate::standby_cluster::{password, probe_at};
+
+const ANNOUNCEMENT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl ActionContext {
     pub(crate) async fn track(&self, term: Term, address: &str, action: FollowAction) -> Result<()> {
@@ -39,6 +50,32 @@ impl ActionContext {
         }
     }
 
+    /// Before the promotion in `term`, fails and demotes the cluster if its standby cluster has taken over.
+    pub(crate) async fn yield_to_promoted_cluster(&self, term: Term) -> Result<()> {
+        let (me, writable_ms) = (self.view.me(), self.shared.inbox.writable_ms.load(Ordering::Relaxed));
+        let own_ms = if writable_ms == 0 { 0 } else { clock::unix_ms().saturating_sub(writable_ms) };
+        let snapshot = self.shared.aged();
+        let input = ClusterSnapshot { state: &self.view.state(), reports: &snapshot.reports };
+        let Some(outage_ms) = other_site::outage_to_check(input, &me, own_ms) else { return Ok(()) };
+        // Other members wait longer for a candidate that reports progress.
+        let detail = "checking whether a standby cluster was promoted".to_string();
+        self.report_progress(Progress { what: "pre-promote".to_string(), percent: None, detail });
+        let began = Instant::now();
+        while began.elapsed() < other_site::ANNOUNCEMENT_WAIT {
+            let own = self.local.prober.probe().await.server.links.and_then(|links| links.announcement);
+            let announcement = own.or_else(|| other_site::announcement(self.shared.aged().forecast_input()));
+            if let Some(announcement) = announcement.filter(|one| other_site::must_yield(one, outage_ms)) {
+                let change = Change::Standby(StandbyChange::Yield { term, to: announcement.cluster });
+                let command = Command { at_ms: clock::unix_ms(), by: me, change };
+                // If this fails, the promotion is retried and finds the announcement again.
+                let _ = timeout(SUBMIT_LIMIT, self.store.submit(command)).await;
+                return Err(Error::Canceled("a standby cluster has been promoted".into()));
+            }
+            sleep(ANNOUNCEMENT_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
     async fn observe_source(&self, access: &SourceCredentials, address: &str) -> Result<SourceServer> {
         probe_at(&self.local, access, self.view.state().sysid, address).await.map_err(Error::Canceled)
     }
@@ -63,7 +100,10 @@ impl ActionContext {
     async fn rewind_to(&self, access: &SourceCredentials, address: &str) -> Result<()> {
         let (own, before) =
             (self.local.scanner.wal_end().await?, self.observe_source(access, address).await?);
-        if !(before.primary && before.checkpointed && before.has_left(&own.lineage, own.end)) {
+        if !(before.primary
+            && before.checkpointed
+            && self.view.state().must_rewind_to(&before, &own.lineage, own.end))
+        {
             return Err(Error::Canceled("the state of the source cluster has changed".into()));
         }
         self.save_diverged_wal(&before.lineage).await;

@@ -41,6 +41,8 @@ pub struct Inbox {
     pub(crate) examination: Mutex<Option<Examination>>,
     /// The lasting failures to send notifications or pings.
     pub(crate) delivery_problems: Mutex<Vec<Problem>>,
+    /// On the primary, the problems with other clusters.
+    pub(crate) site_problems: Mutex<Vec<Problem>>,
     /// Set by a successful `tanist notify`.
     pub(crate) delivery_tested: AtomicBool,
     /// This host's virtual IPs, and whether it has each.

@@ -90,6 +90,7 @@ pub async fn run(
         }
         checkup.problems.extend(growth.observe(config.name.as_str(), disk.free_bytes(), clock::now()));
         checkup.problems.extend_from_slice(&shared.inbox.delivery_problems.lock());
+        checkup.problems.extend_from_slice(&shared.inbox.site_problems.lock());
         checkup.examination = newest_examination(&shared);
         *shared.inbox.checkup.lock() = Some(Box::new(checkup));
         *shared.inbox.fitness.lock() = verdict;

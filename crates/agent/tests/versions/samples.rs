@@ -329,10 +329,18 @@ fn steps() -> Vec<StandbyChange> {
         standby_cluster::PromotionOrder { least, end: SourceEnd::Final(least.lsn), fork: Some(Lsn(0x400)) };
     vec![
         StandbyChange::Begin { claim: Box::new(Change::Pause), source: source.clone() },
-        StandbyChange::Follow { term, source, rewinds_below: Timeline(35) },
+        StandbyChange::Follow {
+            term,
+            source: source.clone(),
+            rewinds_below: Timeline(35),
+            abandons_own: false,
+        },
+        StandbyChange::Follow { term, source, rewinds_below: Timeline(2), abandons_own: true },
         StandbyChange::Demoted(leader.clone()),
         StandbyChange::Promote { term, order },
         StandbyChange::TakeOver { leader, rule: rule() },
+        StandbyChange::Yield { term, to: "west".into() },
+        StandbyChange::Links(["tanist_link_west".into()].into()),
     ]
 }
 
@@ -631,6 +639,11 @@ fn cutovers() -> Vec<(&'static str, Value)> {
     let reason = Reason::EpochBegan(Box::new(upgrade.purpose.clone()));
     let (base, previous) = (Some(at.clone()), Some(at.clone()));
     let state = ClusterState {
+        former_source: Some(Box::new(standby_cluster::FormerSource {
+            source: Source::default(),
+            promoted_ms: 9,
+        })),
+        links: ["tanist_link_west".into()].into(),
         cutover: Some(Box::new(Cutover {
             id,
             plan: restore,

@@ -77,8 +77,8 @@ async fn rotate(
         .ask_all::<HostCertificate>(PeerCall::Certificate)
         .await
         .map_err(incomplete)?;
-    let (replaces_ca, proxies) = (body.authority || body.finish, api.shared.standalone_proxies());
-    let needs_confirmation = body.authority && !body.finish && !proxies.is_empty();
+    let (replaces_ca, others) = (body.authority || body.finish, outside_trust(api));
+    let needs_confirmation = body.authority && !body.finish && others.is_some();
     let start = |fingerprint| OperationChange::Start { fingerprint, needs_confirmation };
     let operation = match coordinator.running() {
         Some(running) if running.needs_confirmation && !needs_confirmation => {
@@ -101,22 +101,43 @@ async fn rotate(
     })?;
     let message = match coordinator.wait(operation.id).await {
         Waited::Ended(why) | Waited::Running(why) => return Err(incomplete(why)),
-        Waited::Completed if replaces_ca && !proxies.is_empty() => format!(
-            "every member has a certificate from the new CA and trusts only that CA. These proxies cannot \
-             reconnect unless they have new files from 'tanist certs proxy NAME': {}",
-            proxies.join(", ")
-        ),
         Waited::Completed if replaces_ca => {
-            "every member has a certificate from the new CA and trusts only that CA".into()
+            let risk =
+                others.map(|others| format!(". Unless they trust it, these cannot reconnect: {others}"));
+            format!(
+                "every member has a certificate from the new CA and trusts only that CA{}",
+                risk.unwrap_or_default()
+            )
         }
         Waited::Completed => "every member has a new certificate".into(),
         Waited::NeedsOperator => format!(
-            "every member now also trusts the new CA, but uses the old CA until these proxies trust the new \
-             one: {}. Issue new files with 'tanist certs proxy NAME', then run 'tanist certs rotate --finish'",
-            proxies.join(", ")
+            "every member now also trusts the new CA, but uses the old CA until these trust the new one: {}. Then \
+             run 'tanist certs rotate --finish'",
+            others.unwrap_or_else(|| "the proxies and standby clusters".into())
         ),
     };
     Ok(done(&api.store.state(), message, false))
+}
+
+/// Who has a copy of the CA's certificate that only the operator can replace, and how.
+fn outside_trust(api: &ApiState) -> Option<String> {
+    let (proxies, state) = (api.shared.standalone_proxies(), api.store.state());
+    let mut all = Vec::new();
+    if !proxies.is_empty() {
+        all.push(format!(
+            "the proxies {}, which need new files from 'tanist certs proxy NAME'",
+            proxies.join(", ")
+        ));
+    }
+    // On loopback, a link does not use TLS.
+    if !state.links.is_empty() && api.dispatcher.context.local.pg.config().listens_beyond_loopback() {
+        let roles = Vec::from_iter(state.links.iter().map(String::as_str)).join(", ");
+        all.push(format!(
+            "the standby clusters that log in as {roles}, which need 'tanist site follow' with a link from \
+             'tanist site link NAME --renew'"
+        ));
+    }
+    (!all.is_empty()).then(|| all.join("; "))
 }
 
 fn incomplete(why: impl std::fmt::Display) -> Response {

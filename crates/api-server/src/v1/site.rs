@@ -12,9 +12,10 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use cluster::command::{Change, Command, Kind, StandbyChange};
 use cluster::goal::Goal;
-use cluster::standby_cluster::{Source, SourceProbe};
+use cluster::policy::is_logical;
+use cluster::standby_cluster::{PromotionOrder, Source, SourceEnd, SourceProbe};
 use cluster::state::Phase;
-use cluster::{ClusterState, Settings, Timeline};
+use cluster::{ClusterState, NodeId, Settings, Timeline};
 use failover::forecast::ALIVE_MS;
 use failover::standby_cluster::forecast::{self, StandbyError};
 use host_config::host_port;
@@ -24,9 +25,11 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::members::unlogged_rows;
 use crate::ApiState;
 use crate::idempotent::ensure;
 use crate::reply::{CommandResult, HttpResult, Request, conflict, done, refuse, submit};
+use agent::base::clock;
 use agent::base::digest::sha256;
 use agent::rpc::{PeerCall, StandbyCall};
 use agent::security::server_tls;
@@ -142,24 +145,39 @@ pub(crate) async fn follow_site(api: ApiState, request: Request<FollowBody>) -> 
         refuse("TAN0092", &format!("invalid link: {why}"), "Run 'tanist site link' on the source cluster")
     };
     standby_cluster::check(&link).map_err(unfit)?;
-    let change = |rewinds_below| {
+    let change = |rewinds_below, abandons_own| {
         Change::Standby(StandbyChange::Follow {
             term: state.leadership.term,
             source: source.clone(),
             rewinds_below,
+            abandons_own,
         })
     };
-    let judged = state.apply(&Command { at_ms: 0, by: api.config.name.clone(), change: change(Timeline(0)) });
+    let judged =
+        state.apply(&Command { at_ms: 0, by: api.config.name.clone(), change: change(Timeline(0), false) });
     judged.map_err(|e| refuse(e.code(), &e.to_string(), "Check 'tanist status'"))?;
     if source.cluster == state.cluster {
         return Err(unfit("a cluster cannot follow itself".into()));
     }
     let cancels_promotion = forecast::cancels_promotion(state, force).map_err(standby_refusal)?;
     let look = probe_source(&api, state, source, &link.password).await?;
-    let change = change(look.as_ref().ok().filter(|_| rewind).map_or(Timeline(0), |s| s.lineage.timeline));
+    let change = match &look {
+        Ok(server) if rewind => {
+            change(server.lineage.timeline, force && forecast::abandons_own(state, server))
+        }
+        Ok(_) | Err(_) => change(Timeline(0), false),
+    };
     let cost = match look {
-        Ok(server) => forecast::follow(snapshot.forecast_input(), source, &server, rewind, force)
-            .map_err(standby_refusal)?,
+        Ok(server) => {
+            let commits = match forecast::diverged_wal(snapshot.forecast_input(), &server) {
+                Some((node, from)) => {
+                    call_one(&api, &node, PeerCall::Standby(StandbyCall::CountCommits(from))).await
+                }
+                None => None,
+            };
+            forecast::follow(snapshot.forecast_input(), source, (&server, commits), rewind, force)
+                .map_err(standby_refusal)?
+        }
         Err(_) if force => "the timeline histories could not be compared".to_string(),
         Err(why) => {
             let what = format!("could not query cluster '{}': {why}", source.cluster);
@@ -169,8 +187,9 @@ pub(crate) async fn follow_site(api: ApiState, request: Request<FollowBody>) -> 
     };
     let also = if cancels_promotion { "; the pending promotion is canceled" } else { "" };
     let said = format!("'{}' is read-only and follows '{}': {cost}{also}", state.cluster, source.cluster);
+    let warning = left_behind(&api, state, &source.cluster).await;
     if dry_run {
-        return Ok(done(state, format!("Dry run: {said}"), true));
+        return Ok(done(state, format!("Dry run: {said}"), true).with_warning(warning));
     }
     if call_all::<bool>(&api, state, StandbyCall::Keep(link.password.clone())).await.is_empty() {
         return Err(refuse(
@@ -179,8 +198,52 @@ pub(crate) async fn follow_site(api: ApiState, request: Request<FollowBody>) -> 
             "Check the members' disks",
         ));
     }
-    let apply = async { submit(&api, change).await.map(|state| done(&state, said, false)) };
+    let apply =
+        async { submit(&api, change).await.map(|state| done(&state, said, false).with_warning(warning)) };
     if rewind { apply.await } else { ensure(&api, &request.head, Goal::Follows(source), apply).await }
+}
+
+/// What a switchover would keep, but the demotion of this cluster does not.
+async fn left_behind(api: &ApiState, state: &ClusterState, other: &str) -> Option<String> {
+    let primary = state.leadership.leader.as_ref().filter(|_| state.follows.is_none())?;
+    let mut all = vec!["clients lose their sessions and must connect to the other site".to_string()];
+    let slots: Vec<String> = call_one(api, &primary.node, PeerCall::SlotNames).await.unwrap_or_default();
+    if !slots.is_empty() {
+        let names = slots.join(", ");
+        all.push(format!("the logical slots {names} do not exist in '{other}', so their consumers must be initialized again"));
+    }
+    if state.settings.backup.is_enabled() {
+        all.push(format!("this cluster's backups stop, so '{other}' needs its own"));
+    }
+    all.extend(unlogged_rows(api).await.map(|rows| format!("'{other}' lacks {rows}")));
+    Some(format!("TAN1305: {}", all.join("; ")))
+}
+
+/// What the promoted cluster lacks.
+async fn missing_after_promotion(
+    api: &ApiState,
+    state: &Arc<ClusterState>,
+    order: PromotionOrder,
+) -> Option<String> {
+    let mut all = Vec::new();
+    if !matches!(order.end, SourceEnd::Final(_))
+        && let Some(at_ms) =
+            call_all::<Option<u64>>(api, state, StandbyCall::LastCommit).await.into_iter().flatten().max()
+        && let Ok(at) = jiff::Timestamp::from_second((at_ms / 1000).cast_signed())
+    {
+        let age_s = clock::unix_ms().saturating_sub(at_ms) / 1000;
+        all.push(format!("the last commit that has arrived was made at {at}, {age_s} s ago"));
+    }
+    if is_logical(&state.settings.parameters) {
+        all.push(
+            "logical slots are not copied between clusters, so their consumers must be initialized again"
+                .into(),
+        );
+    }
+    if !state.settings.backup.is_enabled() {
+        all.push("Tanist's backups are off in this cluster".into());
+    }
+    (!all.is_empty()).then(|| format!("TAN1305: {}", all.join("; ")))
 }
 
 pub(crate) async fn promote_site(api: ApiState, request: Request<PromoteBody>) -> CommandResult {
@@ -192,6 +255,7 @@ pub(crate) async fn promote_site(api: ApiState, request: Request<PromoteBody>) -
 async fn promote(api: &ApiState, asked: &PromoteBody) -> CommandResult {
     let state = api.shared.state();
     let look = match state.standby() {
+        Some(follows) if !follows.source.has_address() => Err("this cluster has no link to it".to_string()),
         Some(follows) => {
             let password = standby_cluster::password(&api.dispatcher.context.local, &follows.source);
             let password =
@@ -202,11 +266,15 @@ async fn promote(api: &ApiState, asked: &PromoteBody) -> CommandResult {
     };
     let (order, loss) =
         forecast::promote(api.shared.aged().forecast_input(), &look, asked.force).map_err(standby_refusal)?;
+    let warning = missing_after_promotion(api, &state, order).await;
     if asked.dry_run {
-        return Ok(done(&state, format!("This cluster would be promoted: {loss}"), true));
+        return Ok(
+            done(&state, format!("This cluster would be promoted: {loss}"), true).with_warning(warning)
+        );
     }
     if forecast::needs_consent(&state, order) && !asked.accept_loss {
-        return Err(refuse(LOSS_NOT_ACCEPTED, &loss, "Use --yes to accept the risk"));
+        let what = loss + &warning.map(|warning| format!(". Warning: {warning}")).unwrap_or_default();
+        return Err(refuse(LOSS_NOT_ACCEPTED, &what, "Use --yes to accept the risk"));
     }
     let term = state.leadership.term;
     let state =
@@ -217,7 +285,7 @@ async fn promote(api: &ApiState, asked: &PromoteBody) -> CommandResult {
             let what = "another 'site promote' or 'site follow' ran concurrently";
             refuse("TAN0698", what, "Check the result with 'tanist status'")
         })?;
-    Ok(done(&state, format!("promoting this cluster: {loss}"), false))
+    Ok(done(&state, format!("promoting this cluster: {loss}"), false).with_warning(warning))
 }
 
 async fn probe_source(
@@ -232,6 +300,11 @@ async fn probe_source(
         return Err(refuse("TAN0695", what, "Check the members with 'tanist status'"));
     }
     Ok(forecast::best(looks))
+}
+
+/// `None` if the member does not answer in time.
+async fn call_one<T: DeserializeOwned>(api: &ApiState, node: &NodeId, call: PeerCall) -> Option<T> {
+    timeout(ANSWER_LIMIT, api.dispatcher.call_member(&api.shared.state(), node, &call)).await.ok()?.ok()
 }
 
 /// Calls all reachable data members, and returns the answers that arrive in time.

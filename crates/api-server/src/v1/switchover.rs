@@ -29,7 +29,7 @@ pub(crate) async fn switchover(api: ApiState, request: Request<SwitchoverBody>) 
     let is_writable = status.has_open_primary();
     let goal = Goal::Switchover { to: asked.to.as_ref(), at_ms: asked.at_ms, is_writable };
     let apply = async {
-        let target = forecast_switchover(&api, &asked).await?;
+        let Forecast { target, is_binding } = forecast_switchover(&api, &asked).await?;
         let whom = target.as_ref().map_or("the best available standby", NodeId::as_str);
         if asked.dry_run {
             let except = unlogged_rows(&api).await.map(|rows| format!(", except {rows}")).unwrap_or_default();
@@ -49,7 +49,8 @@ pub(crate) async fn switchover(api: ApiState, request: Request<SwitchoverBody>) 
             }
             return Ok(with_warning(&api, target.as_ref(), done(&api.shared.snapshot().state, said, true)));
         }
-        let state = submit(&api, change(&asked)).await?;
+        let to = if is_binding { target.clone() } else { asked.to.clone() };
+        let state = submit(&api, change(&SwitchoverBody { to, ..asked.clone() })).await?;
         let when = if asked.at_ms.is_some() { "scheduled" } else { "in progress" };
         Ok(with_warning(
             &api,
@@ -61,27 +62,30 @@ pub(crate) async fn switchover(api: ApiState, request: Request<SwitchoverBody>) 
 }
 
 /// Adds the risk of promoting `target`, if there is one.
-fn with_warning(api: &ApiState, target: Option<&NodeId>, mut outcome: CommandOutcome) -> CommandOutcome {
+fn with_warning(api: &ApiState, target: Option<&NodeId>, outcome: CommandOutcome) -> CommandOutcome {
     let snapshot = api.shared.snapshot();
-    outcome.warning = target.and_then(|node| forecast::promotion_warning(snapshot.forecast_input(), node));
-    if let Some(warning) = &outcome.warning {
-        outcome.said += &format!(". Warning: {warning}");
-    }
-    outcome
+    outcome.with_warning(target.and_then(|node| forecast::promotion_warning(snapshot.forecast_input(), node)))
 }
 
 fn change(asked: &SwitchoverBody) -> Change {
     Change::Switchover { to: asked.to.clone(), at_ms: asked.at_ms, grace_ms: asked.grace_ms }
 }
 
+struct Forecast {
+    target: Option<NodeId>,
+    /// A standby lacks a logical slot. The primary might choose it, because the reports show that only later.
+    is_binding: bool,
+}
+
 /// Returns the expected new primary, or refuses a switchover that would only be canceled later. The primary
 /// checks the standbys' lag for a scheduled switchover when it is due, and only then chooses one if none is named.
-async fn forecast_switchover(api: &ApiState, asked: &SwitchoverBody) -> HttpResult<Option<NodeId>> {
+async fn forecast_switchover(api: &ApiState, asked: &SwitchoverBody) -> HttpResult<Forecast> {
     let snapshot = api.shared.snapshot();
     let me = &api.config.name;
     if let Some(node) = &asked.to {
         forecast::require_able_to_serve(snapshot.forecast_input(), node).map_err(forecast_refusal)?;
     }
+    let mut is_binding = false;
     let judged = if asked.at_ms.is_some_and(|at| at > clock::unix_ms()) {
         let change = change(asked);
         let judged = snapshot.state.apply(&Command { at_ms: clock::unix_ms(), by: me.clone(), change });
@@ -90,9 +94,18 @@ async fn forecast_switchover(api: &ApiState, asked: &SwitchoverBody) -> HttpResu
         require_room_for_backlog(api)?;
         api.shared.wait_for_primary_report().await;
         let snapshot = fan_out::snapshot_with_missing_slots(&api.dispatcher, &api.shared).await;
-        forecast::switchover(snapshot.forecast_input(), me, asked.to.as_ref(), asked.grace_ms).map(Some)
+        is_binding = snapshot
+            .reports
+            .values()
+            .any(|(r, _)| r.server.as_ref().is_some_and(|s| s.lacking_slot().is_some()));
+        match asked.to.as_ref().filter(|_| asked.dry_run && asked.assume_vote) {
+            Some(to) => forecast::switchover_with_vote(snapshot.forecast_input(), me, to).map(Some),
+            None => forecast::switchover(snapshot.forecast_input(), me, asked.to.as_ref(), asked.grace_ms)
+                .map(Some),
+        }
     };
-    judged.map_err(|e| conflict(e.code(), &e.to_string(), SEE_STATUS))
+    let target = judged.map_err(|e| conflict(e.code(), &e.to_string(), SEE_STATUS))?;
+    Ok(Forecast { target, is_binding })
 }
 
 /// Refuses a planned change of primary that could lose unarchived WAL.

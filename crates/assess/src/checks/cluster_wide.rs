@@ -1,7 +1,7 @@
 //! The checks of the cluster as a whole.
 
-use cluster::command::{Kind, MemberState};
-use cluster::health::{Stalls, missing_acknowledgements, write_failure};
+use cluster::command::{Kind, Member, MemberState};
+use cluster::health::{missing_acknowledgements, write_failure};
 use cluster::mutant::{Mutant, on};
 use cluster::policy::is_on;
 use cluster::report::{LeaderReport, Report};
@@ -16,6 +16,8 @@ use crate::observed::Observed;
 const BRING_STANDBY_BACK: &str = "bring a standby back online; it becomes synchronous again automatically";
 const RELAX: &str = "bring the standby back online, or commit without it: run 'tanist settings set \
     durability=quorum-relaxed', which requires a majority of the members";
+const WITHIN_ZONE: &str = "bring a standby in another zone back online, or commit within this zone, which loses \
+    nothing: run 'tanist settings set across_zones=false'";
 
 pub(super) fn not_writable(observed: &Observed<'_>, status: &Status) -> Vec<Problem> {
     let state = observed.state;
@@ -35,7 +37,12 @@ pub(super) fn not_writable(observed: &Observed<'_>, status: &Status) -> Vec<Prob
         return vec![Problem::new("TAN0610", what, advice)];
     }
     let what = unwritable_reason(state, leader_heard, &status.members);
-    vec![Problem::new("TAN0610", what, unwritable_advice(state, leader_heard, &status.members))]
+    let advice = if state.leadership.phase == Phase::Elected && waits_for_another_zone(observed) {
+        WITHIN_ZONE.to_string()
+    } else {
+        unwritable_advice(state, leader_heard, &status.members)
+    };
+    vec![Problem::new("TAN0610", what, advice)]
 }
 
 /// Why the primary of an open term completes no commits.
@@ -43,7 +50,7 @@ pub(crate) fn blocked_commits(observed: &Observed<'_>) -> Option<Problem> {
     if observed.state.leadership.phase != Phase::Open {
         return None;
     }
-    let stalled = observed.open().and_then(|leading| stall(observed.state, leading, observed.stalls));
+    let stalled = observed.open().and_then(|leading| stall(observed, leading));
     stalled.filter(|_| !on(Mutant::StallHidden)).or_else(|| write_failure(observed.primary()?))
 }
 
@@ -186,11 +193,23 @@ fn depends_on_one_standby(state: &ClusterState) -> bool {
     state.settings.durability == Durability::Quorum && copies.count() == 2
 }
 
+/// Whether the only standbys that are left may not acknowledge commits, because they are in the primary's zone.
+fn waits_for_another_zone(observed: &Observed<'_>) -> bool {
+    let (state, Some(primary)) = (observed.state, observed.primary()) else { return false };
+    let is_standby =
+        |r: &&Report| r.member != primary.member && state.member(&r.member).is_some_and(Member::is_wal_voter);
+    let standbys: Vec<&Report> = observed.all_fresh().filter(is_standby).collect();
+    !standbys.is_empty() && standbys.iter().all(|r| !state.zone_allows(&primary.member.node, &r.member.node))
+}
+
 /// Reports blocked commits: too few synchronous standbys reply, or their positions do not advance.
-fn stall(state: &ClusterState, leads: &LeaderReport, stalls: &Stalls) -> Option<Problem> {
+fn stall(observed: &Observed<'_>, leads: &LeaderReport) -> Option<Problem> {
+    let (state, stalls) = (observed.state, observed.stalls);
     let silent = missing_acknowledgements(state, leads).map(|what| {
         let advice = if depends_on_one_standby(state) {
             RELAX
+        } else if waits_for_another_zone(observed) {
+            WITHIN_ZONE
         } else {
             "bring one of these standbys back online, or restore its connection to the primary's PostgreSQL port"
         };

@@ -3,7 +3,7 @@
 use cluster::health::missing_wal;
 use cluster::report::{Report, ServerReport, ServerState, VolumeCondition};
 use cluster::{ClusterState, CodedError, Problem};
-use documents::status::{Activity, MemberStatus, Standing, Status};
+use documents::status::{Activity, MemberStatus, Role, Standing, Status};
 use itertools::Itertools;
 
 use crate::observed::Observed;
@@ -23,8 +23,10 @@ pub(super) fn absent(observed: &Observed<'_>, status: &Status) -> Vec<Problem> {
         let is_frozen = report.and_then(|r| r.server.as_ref()).is_some_and(|server| server.frozen.is_some());
         let is_expected =
             (m.maintenance && m.state != Activity::Quarantined) || (is_frozen && state.is_cutting_over());
+        // A WAL witness has nothing to store in a standby cluster.
+        let is_idle = m.role == Role::WalWitness && m.state == Activity::Stopped && state.standby().is_some();
         // The observers of RDS have their own check.
-        if is_expected || (state.rds.is_some() && m.standing != Standing::Registered) {
+        if is_expected || is_idle || (state.rds.is_some() && m.standing != Standing::Registered) {
             continue;
         }
         all.extend(of_member(observed, m, report).map(|problem| problem.warning().on(node)));

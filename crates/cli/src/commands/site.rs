@@ -1,6 +1,7 @@
 //! `site`: shows the two sites of a cluster and swaps their roles.
 //!
-//! A move has three steps. Each could be made manually, and leaves a working cluster:
+//! A move has three steps. Each could be made manually, and leaves a working cluster. The second is checked
+//! beforehand, and the first is undone if the second fails nevertheless.
 //!
 //! 1. The second site's members become voters and synchronous standbys.
 //! 2. A switchover makes one of them the primary.
@@ -72,8 +73,8 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             }
             let [first, second] = sites(&status);
             let names = |site: &[MemberStatus]| site.iter().map(|m| m.name.clone()).collect::<Vec<_>>();
-            let document = serde_json::json!({ "first": names(&first), "second": names(&second) });
-            output::finish(globals.json, &document, &render(&first, &second))
+            let document = serde_json::json!({ "first": names(&first), "second": names(&second), "links": status.links });
+            output::finish(globals.json, &document, &render(&first, &second, &status.links))
         }
         Some(Command::Link(args)) => standby::link(client, &status, args, globals.json).await,
         Some(Command::Follow(args)) => standby::follow(client, args, globals.yes, globals.json).await,
@@ -88,9 +89,10 @@ fn sites(status: &Status) -> [Vec<MemberStatus>; 2] {
     [first, second]
 }
 
-fn render(first: &[MemberStatus], second: &[MemberStatus]) -> String {
+fn render(first: &[MemberStatus], second: &[MemberStatus], links: &[String]) -> String {
+    let links = (!links.is_empty()).then(|| format!("Standby clusters log in as {}.", links.join(", ")));
     if second.is_empty() {
-        return "This cluster has one site. Add a second site with 'tanist member add NAME --no-vote', or a standby cluster with 'tanist site link'. Existing standby clusters appear in pg_stat_replication.".into();
+        return links.unwrap_or_else(|| "This cluster has one site. Add a second site with 'tanist member add NAME --no-vote', or a standby cluster with 'tanist site link'.".into());
     }
     let mut rows = vec![["site", "member", "role", "state", "lag"].map(ToString::to_string).to_vec()];
     for (site, members) in [("first", first), ("second", second)] {
@@ -103,7 +105,7 @@ fn render(first: &[MemberStatus], second: &[MemberStatus]) -> String {
             vec![site.into(), m.name.clone(), output::summary::role(m), m.state.to_string(), lag]
         }));
     }
-    output::table(&rows)
+    output::table(&rows) + &links.map(|links| format!("\n\n{links}")).unwrap_or_default()
 }
 
 fn names(members: &[MemberStatus]) -> String {
@@ -160,6 +162,7 @@ async fn swap_sites(
     if let Some(why) = ineligibility(&second, before.sync.acks as usize + 1, settings.across_zones) {
         bail!("TAN0050: {why}. Nothing was changed; 'tanist status' lists the members and their tags");
     }
+    let candidates = possible_primaries(client, &second).await?;
     let what = format!("new first site: {}; new second site: {}", names(&second), names(&first));
     if dry_run {
         let said = format!("dry run; {what}");
@@ -173,13 +176,20 @@ async fn swap_sites(
     let carrier = before.members.iter().find(|m| m.tags.contains_key(MOVING_TO)).or(second.first());
     let carrier = carrier.map_or("", |m| m.name.as_str());
     set(client, carrier, &moving(all)).await?;
-    // Clear `upstream`, because a cascading standby cannot be synchronous.
-    let of_the_first =
-        TagsBody { no_vote: Some(false), upstream: Some(String::new()), ..TagsBody::default() };
-    for m in second.iter().filter(|m| m.tags.contains_key("no_vote")) {
-        set(client, &m.name, &of_the_first).await?;
-    }
-    let done = switch_over_to(client, before, &second).await?;
+    let done = match give_votes_and_switch_over(client, before, &second, &candidates).await {
+        Ok(done) => done,
+        Err(why)
+            if is_unmoved(client, &second).await && restore_tags(client, before, &second).await.is_ok() =>
+        {
+            bail!(
+                "TAN0050: the sites were not switched, and the members' tags are as before. The cause: {why}"
+            )
+        }
+        Err(why) => bail!(
+            "TAN0050: the move has stopped halfway, and both sites may vote. No data was lost; continue with \
+             'tanist site move'. The cause: {why}"
+        ),
+    };
     for m in first.iter().filter(|m| !m.tags.contains_key("no_vote")) {
         remove_vote(client, &m.name).await?;
     }
@@ -218,13 +228,76 @@ fn ineligibility(site: &[MemberStatus], needed: usize, across_zones: bool) -> Op
     }
 }
 
-/// Switches over to a member of `second`, unless one is already the primary.
-async fn switch_over_to(client: &Client, before: &Status, second: &[MemberStatus]) -> Result<CommandOutcome> {
+/// The members of `second` to which a switchover would be accepted once they vote. Fails if there is none.
+async fn possible_primaries(client: &Client, second: &[MemberStatus]) -> Result<Vec<MemberStatus>> {
+    if let Some(primary) = second.iter().find(|m| m.role == Role::Leader) {
+        return Ok(vec![primary.clone()]);
+    }
+    let (mut able, mut refusal) = (Vec::new(), None);
+    for member in second.iter().filter(|m| m.role == Role::Standby) {
+        let to = Some(NodeId::new(&member.name)?);
+        let body = SwitchoverBody { to, dry_run: true, assume_vote: true, ..SwitchoverBody::default() };
+        match client.call(endpoints::switchover(&body)).await {
+            Ok(_) => able.push(member.clone()),
+            // An earlier release cannot tell.
+            Err(ClientError::Refused(why)) if why.what.contains("assume_vote") => able.push(member.clone()),
+            Err(why) => refusal = refusal.or(Some(why)),
+        }
+    }
+    match refusal {
+        Some(why) if able.is_empty() => Err(why.into()),
+        Some(_) | None => Ok(able),
+    }
+}
+
+/// Waits for a primary with no switchover pending, and returns whether it is outside `second`.
+async fn is_unmoved(client: &Client, second: &[MemberStatus]) -> bool {
+    let began = Instant::now();
+    while began.elapsed() < ACKNOWLEDGE_LIMIT {
+        if let Ok(now) = client.current_status().await
+            && now.has_open_primary()
+            && now.switchover.is_none()
+        {
+            return second.iter().all(|member| now.leader.as_ref() != Some(&member.name));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    false
+}
+
+/// Undoes what this move has changed so far.
+async fn restore_tags(client: &Client, before: &Status, second: &[MemberStatus]) -> Result<()> {
+    for member in second.iter().filter(|m| m.tags.contains_key("no_vote")) {
+        remove_vote(client, &member.name).await?;
+        let upstream = member.tags.get("upstream").cloned();
+        set(client, &member.name, &TagsBody { upstream, ..TagsBody::default() }).await?;
+    }
+    match second.first() {
+        Some(carrier) if before.members.iter().all(|m| !m.tags.contains_key(MOVING_TO)) => {
+            set(client, &carrier.name, &TagsBody { moving_to: Some(Vec::new()), ..TagsBody::default() }).await
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Lets `second` vote, and switches over to one of the `candidates`, unless one is already the primary.
+async fn give_votes_and_switch_over(
+    client: &Client,
+    before: &Status,
+    second: &[MemberStatus],
+    candidates: &[MemberStatus],
+) -> Result<CommandOutcome> {
+    // Clear `upstream`, because a cascading standby cannot be synchronous.
+    let of_the_first =
+        TagsBody { no_vote: Some(false), upstream: Some(String::new()), ..TagsBody::default() };
+    for m in second.iter().filter(|m| m.tags.contains_key("no_vote")) {
+        set(client, &m.name, &of_the_first).await?;
+    }
     if let Some(m) = second.iter().find(|m| m.role == Role::Leader) {
         let said = format!("{} is already the primary", m.name);
         return Ok(CommandOutcome { said, term: before.term, dry_run: false, changed: false, warning: None });
     }
-    let leader = NodeId::new(&wait_for_sync_standby(client, second).await?)?;
+    let leader = NodeId::new(&wait_for_sync_standby(client, candidates).await?)?;
     let body = SwitchoverBody { to: Some(leader.clone()), ..SwitchoverBody::default() };
     client.call(endpoints::switchover(&body)).await?;
     wait_for_leader(client, before, LeaderChange::Switchover, Some(&leader)).await
@@ -260,9 +333,7 @@ async fn wait_for_sync_standby(client: &Client, second: &[MemberStatus]) -> Resu
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    bail!(
-        "TAN0050: no member of the second site became a synchronous standby within {ACKNOWLEDGE_LIMIT:?}. Its members now vote, and no data was lost; continue with 'tanist site move', or revert with 'tanist member set NAME --no-vote'"
-    )
+    bail!("no member of the second site became a synchronous standby within {ACKNOWLEDGE_LIMIT:?}")
 }
 
 #[cfg(test)]

@@ -41,6 +41,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     }
     let before = client.current_status().await?;
     let body = SwitchoverBody {
+        assume_vote: false,
         to: args.to.clone(),
         at_ms: args.when.at,
         grace_ms: args.grace,

@@ -19,7 +19,8 @@ use crate::protocol::election::{Election, Phase};
 use crate::protocol::sync_rule::SyncRule;
 use crate::refused::{CommandRefusal, Result};
 use crate::standby_cluster::{
-    Follows, Promoted, PromotionOrder, Source, StandbyEvent, StandbyPhase, WalPoint,
+    Follows, FormerSource, OTHER_SITE_LEVEL, Promoted, PromotionOrder, Source, StandbyEvent, StandbyPhase,
+    WalPoint,
 };
 use crate::state::{ClusterState, Leadership};
 use crate::types::{Position, Term, Timeline};
@@ -38,9 +39,9 @@ pub(super) fn admit(s: &ClusterState, change: &Change) -> Result<()> {
 pub(super) fn step(s: &mut ClusterState, c: &Command, step: &StandbyChange) -> Result<()> {
     match step {
         StandbyChange::Begin { claim, source } => begin(s, c, claim, source),
-        StandbyChange::Follow { term, source, rewinds_below } => {
+        StandbyChange::Follow { term, source, rewinds_below, abandons_own } => {
             check_term(s, *term)?;
-            follow(s, c, source, *rewinds_below)
+            follow(s, c, source, *rewinds_below, *abandons_own)
         }
         StandbyChange::Demoted(leader) => demoted(s, c, leader),
         StandbyChange::Promote { term, order } => {
@@ -49,6 +50,17 @@ pub(super) fn step(s: &mut ClusterState, c: &Command, step: &StandbyChange) -> R
             promote(s, c, *order)
         }
         StandbyChange::TakeOver { leader, rule } => take_over(s, c, leader, rule),
+        StandbyChange::Yield { term, to } => {
+            check_term(s, *term)?;
+            yield_to(s, c, to)
+        }
+        StandbyChange::Links(roles) => {
+            if s.follows.is_some() || s.links == *roles {
+                return Err(CommandRefusal::NothingToDo("there is no change of links to record".into()));
+            }
+            s.links.clone_from(roles);
+            Ok(())
+        }
     }
 }
 
@@ -71,12 +83,23 @@ fn begin(s: &mut ClusterState, c: &Command, claim: &Change, source: &Source) -> 
         founder.state = MemberState::Clone;
     }
     let (stage, last_write) = (StandbyPhase::Following, None);
-    s.follows =
-        Some(Box::new(Follows { source: source.clone(), stage, last_write, rewinds_below: Timeline(0) }));
-    follow(s, c, source, Timeline(0))
+    s.follows = Some(Box::new(Follows {
+        source: source.clone(),
+        stage,
+        last_write,
+        rewinds_below: Timeline(0),
+        abandons_own: false,
+    }));
+    follow(s, c, source, Timeline(0), false)
 }
 
-fn follow(s: &mut ClusterState, c: &Command, source: &Source, rewinds_below: Timeline) -> Result<()> {
+fn follow(
+    s: &mut ClusterState,
+    c: &Command,
+    source: &Source,
+    rewinds_below: Timeline,
+    abandons_own: bool,
+) -> Result<()> {
     if source.sysid != s.sysid || source.sysid == 0 {
         return Err(CommandRefusal::OtherDatabase { ours: s.sysid, theirs: source.sysid });
     }
@@ -85,10 +108,14 @@ fn follow(s: &mut ClusterState, c: &Command, source: &Source, rewinds_below: Tim
         Some(before) => (StandbyPhase::Following, before.last_write, rewinds_below.max(before.rewinds_below)),
         None => (StandbyPhase::Demoting, None, rewinds_below),
     };
+    let abandons_own = abandons_own || s.standby().is_some_and(|before| before.abandons_own);
     if stage == StandbyPhase::Following {
         next_term(s, c);
     }
-    s.follows = Some(Box::new(Follows { source: source.clone(), stage, last_write, rewinds_below }));
+    s.follows =
+        Some(Box::new(Follows { source: source.clone(), stage, last_write, rewinds_below, abandons_own }));
+    s.former_source = None;
+    s.links.clear();
     s.note(c, Reason::Standby(StandbyEvent::Follows(source.cluster.clone())));
     Ok(())
 }
@@ -110,6 +137,33 @@ fn demoted(s: &mut ClusterState, c: &Command, leader: &Evidence) -> Result<()> {
     s.members.values_mut().for_each(|m| m.restart = None);
     next_term(s, c);
     s.note(c, Reason::Standby(StandbyEvent::Demoted(end.lsn)));
+    Ok(())
+}
+
+/// Demotes the cluster before its elected member is promoted. As in `demoted`, the rules can be dropped: the election
+/// has shown that its base includes every acknowledged commit, and that no more can be acknowledged.
+fn yield_to(s: &mut ClusterState, c: &Command, cluster: &str) -> Result<()> {
+    let (term, phase) = (s.leadership.term, s.leadership.phase);
+    let election = s.election().filter(|_| phase == Phase::Elected && s.follows.is_none());
+    let election = election.ok_or(CommandRefusal::WrongPhase { term, phase })?;
+    if election.leader.node != c.by {
+        return Err(CommandRefusal::NotLeader(term));
+    }
+    let last_write = Some(WalPoint { timeline: election.parent_tli, lsn: election.base.lsn });
+    let source = Source { cluster: cluster.into(), sysid: s.sysid, ..Source::default() };
+    let stage = StandbyPhase::Following;
+    s.follows = Some(Box::new(Follows {
+        source,
+        stage,
+        last_write,
+        rewinds_below: Timeline(0),
+        abandons_own: false,
+    }));
+    s.former_source = None;
+    s.links.clear();
+    s.members.values_mut().for_each(|m| m.restart = None);
+    next_term(s, c);
+    s.note(c, Reason::Standby(StandbyEvent::Yielded(cluster.into())));
     Ok(())
 }
 
@@ -157,6 +211,9 @@ fn take_over(s: &mut ClusterState, c: &Command, reported: &Evidence, rule: &Sync
             opened: None,
         },
     );
+    if s.level >= OTHER_SITE_LEVEL && source.has_address() {
+        s.former_source = Some(Box::new(FormerSource { source: source.clone(), promoted_ms: c.at_ms }));
+    }
     let how = Promoted { term, source: source.cluster, shared: order.fork.unwrap_or(lsn), end: order.end };
     s.promoted = Some(Box::new(how.clone()));
     s.note(c, Reason::Standby(StandbyEvent::Promoted(how)));

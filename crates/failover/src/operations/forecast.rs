@@ -22,4 +22,4 @@ pub use obstacles::obstacles;
 pub use refusal::{AbsentMember, ForecastError, RequiredStandby, UnreadableWal};
 pub use reinit::{ReinitImpact, may_discard, reinit};
 pub use restart::{RestartPlan, RestartRequest, maintenance, restart};
-pub use switchover::{promotion_warning, require_able_to_serve, switchover};
+pub use switchover::{promotion_warning, require_able_to_serve, switchover, switchover_with_vote};

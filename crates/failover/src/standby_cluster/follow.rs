@@ -8,10 +8,10 @@ use alloc::format;
 use alloc::string::String;
 use core::time::Duration;
 
-use cluster::Action;
 use cluster::command::{Change, Member, MemberState};
 use cluster::report::{ServerReport, ServerState};
 use cluster::standby_cluster::{FollowAction, Follows, SourceServer};
+use cluster::{Action, ClusterState};
 
 use crate::replication::rejoin::{self, FOLLOW_AGAIN, FOLLOW_LIMIT};
 use crate::state::View;
@@ -31,6 +31,12 @@ pub(super) fn track(view: &View<'_>, follows: &Follows) -> Decision {
     };
     if let Some(decision) = rejoin::needs_operator(view, &me, record, server) {
         return decision;
+    }
+    if !follows.source.has_address() {
+        return match server.state {
+            ServerState::Down => Decision::act(view, Action::StartDisconnected),
+            _ => Decision::wait(WaitReason::Source),
+        };
     }
     if let Some(Action::Track {
         method: FollowAction::Restart | FollowAction::Rewind | FollowAction::Clone,
@@ -139,7 +145,7 @@ fn rebuild(
         return if asked { Err(WaitReason::Source) } else { Ok(None) };
     };
     let must = unable || asked;
-    let Some(action) = must.then_some(FollowAction::Clone).or(repair_action(remote, server)) else {
+    let Some(action) = must.then_some(FollowAction::Clone).or(repair_action(view, remote, server)) else {
         return Ok(None);
     };
     // Delay the rebuild: the archive may still supply the missing WAL, and the timeline history of a
@@ -147,7 +153,7 @@ fn rebuild(
     if (action == FollowAction::Clone || fresh) && !must && view.now.since(tracking.moved) < FOLLOW_LIMIT {
         return Ok(None);
     }
-    if rebuild_needs_consent(follows, remote, server) {
+    if rebuild_needs_consent(view.state, remote, server) {
         return Err(WaitReason::Operator(format!(
             "this member has writes that are missing from '{}'; run 'tanist site follow LINK --rewind' to \
              discard them",
@@ -171,19 +177,26 @@ fn rebuild(
 }
 
 /// Whether a rebuild would discard this cluster's own writes or a long stretch of WAL without consent.
-pub(super) fn rebuild_needs_consent(follows: &Follows, remote: &SourceServer, server: &ServerReport) -> bool {
+pub(super) fn rebuild_needs_consent(
+    state: &ClusterState,
+    remote: &SourceServer,
+    server: &ServerReport,
+) -> bool {
+    let Some(follows) = state.standby().filter(|_| !state.has_abandoned(server.lineage.timeline)) else {
+        return false;
+    };
     let own =
-        follows.last_write.is_some_and(|last| follows.rewinds_below <= last.timeline && !remote.has(last));
+        follows.kept_write().is_some_and(|last| follows.rewinds_below <= last.timeline && !remote.has(last));
     let tail = server.end.bytes_past(remote.shared(&server.lineage, server.end));
     own || (follows.rewinds_below <= server.lineage.timeline && tail > TAIL_BYTES_MAX)
 }
 
 /// The rebuild, if any, that the server needs to stream from this source again.
-fn repair_action(remote: &SourceServer, server: &ServerReport) -> Option<FollowAction> {
+fn repair_action(view: &View<'_>, remote: &SourceServer, server: &ServerReport) -> Option<FollowAction> {
     if server.streaming.is_some() {
         return None;
     }
-    if remote.has_left(&server.lineage, server.end) {
+    if view.state.must_rewind_to(remote, &server.lineage, server.end) {
         return Some(FollowAction::Rewind);
     }
     let replayed = server.state == ServerState::Standby && server.end <= server.replay;

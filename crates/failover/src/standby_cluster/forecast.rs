@@ -10,9 +10,11 @@ use alloc::string::String;
 use cluster::command::Member;
 use cluster::report::{ServerReport, ServerState};
 use cluster::standby_cluster::{
-    Follows, Promoted, PromotionOrder, Source, SourceEnd, SourceProbe, SourceServer, StandbyPhase, WalPoint,
+    CommitCount, Follows, OTHER_SITE_LEVEL, Promoted, PromotionOrder, Source, SourceEnd, SourceProbe,
+    SourceServer, StandbyPhase, WalPoint,
 };
 use cluster::{ClusterState, Lsn, NodeId};
+use jiff::Timestamp;
 
 use super::follow::rebuild_needs_consent;
 use crate::state::{ALIVE_MS, ClusterSnapshot};
@@ -73,7 +75,7 @@ pub fn gather(source: &Source, looks: &BTreeMap<String, SourceProbe>) -> SourceP
 /// follows this one.
 fn claimed_end(state: &ClusterState, follows: &Follows, remote: &SourceServer) -> Option<WalPoint> {
     let notice = remote.notice.as_ref().filter(|n| !remote.primary && n.source == state.cluster)?;
-    notice.last_write.max(follows.last_write).filter(|last| remote.lineage.timeline <= last.timeline)
+    notice.last_write.max(follows.kept_write()).filter(|last| remote.lineage.timeline <= last.timeline)
 }
 
 /// What a probe proves about the end of the source's WAL.
@@ -107,7 +109,7 @@ pub(crate) fn reinit(
             let what = format!("{node} cannot reach a primary of '{name}' to clone from");
             refuse("TAN0699", what, "Retry when it is reachable, or after 'tanist site promote'")
         }
-        Some(remote) if rebuild_needs_consent(follows, remote, server) => {
+        Some(remote) if rebuild_needs_consent(snapshot.state, remote, server) => {
             let what = format!("{node} has writes that are missing from '{name}'");
             refuse("TAN0699", what, "Run 'tanist site follow LINK --rewind' to discard them")
         }
@@ -145,13 +147,51 @@ fn replayed(server: &ServerReport) -> WalPoint {
     WalPoint { timeline: server.lineage.owner_of(Lsn(server.replay.0.saturating_sub(1))), lsn: server.replay }
 }
 
+/// The server with the most WAL that is to be kept.
+fn most_advanced(snapshot: ClusterSnapshot<'_>, count: fn(&Member) -> bool) -> Option<&ServerReport> {
+    servers(snapshot, count)
+        .max_by_key(|s| (!snapshot.state.has_abandoned(replayed(s).timeline), replayed(s)))
+}
+
+/// The member with the most WAL, and the range of it that `remote` lacks, if any.
+#[must_use]
+pub fn diverged_wal(snapshot: ClusterSnapshot<'_>, remote: &SourceServer) -> Option<(NodeId, Lsn)> {
+    let own = servers(snapshot, Member::is_data_voter).max_by_key(|s| replayed(s))?;
+    let (node, _) = snapshot.reports.iter().find(|(_, (report, _))| report.server.as_ref() == Some(own))?;
+    let shared = remote.shared(&own.lineage, own.replay);
+    (shared < own.replay).then(|| (node.clone(), shared))
+}
+
+/// Whether following `remote` means giving up a later timeline that this cluster has written, as after a test.
+#[must_use]
+pub fn abandons_own(state: &ClusterState, remote: &SourceServer) -> bool {
+    let has_later = state.own_elections().iter().any(|election| election.tli > remote.lineage.timeline);
+    remote.primary && has_later && state.level >= OTHER_SITE_LEVEL
+}
+
+/// Says whose commits these are, how many, and from what time.
+fn describe(cluster: &str, commits: Option<CommitCount>) -> String {
+    let time = |ms: u64| Timestamp::from_second((ms / 1000).cast_signed()).unwrap_or_default();
+    match commits {
+        Some(CommitCount { count: 0, is_complete: true, .. }) => format!("no commits of '{cluster}'"),
+        None | Some(CommitCount { count: 0, .. }) => format!("an unknown number of commits of '{cluster}'"),
+        Some(CommitCount { count, first_ms, last_ms, is_complete }) => format!(
+            "{}{count} commit{} that '{cluster}' made between {} and {}",
+            if is_complete { "" } else { "more than the " },
+            if count == 1 { "" } else { "s" },
+            time(first_ms),
+            time(last_ms)
+        ),
+    }
+}
+
 /// Describes the effect of following the source cluster, or refuses if WAL would be lost or neither cluster
 /// could accept writes. Take `snapshot` before probing the source (`remote`), or a streaming cluster would
-/// seem to be ahead of its source.
+/// seem to be ahead of its source. `commits` are those of `diverged_wal`.
 pub fn follow(
     snapshot: ClusterSnapshot<'_>,
     source: &Source,
-    remote: &SourceServer,
+    (remote, commits): (&SourceServer, Option<CommitCount>),
     rewinds: bool,
     force: bool,
 ) -> Result<String, StandbyError> {
@@ -164,7 +204,13 @@ pub fn follow(
                 "Run 'tanist status' to see the cause",
             );
         }
-        return Ok(format!("its members are cloned from '{name}' as needed"));
+        let own = snapshot
+            .state
+            .standby()
+            .and_then(Follows::kept_write)
+            .filter(|last| rewinds && !remote.has(*last));
+        let loss = own.map(|_| format!(", which discards {}", describe(&snapshot.state.cluster, None)));
+        return Ok(format!("its members are cloned from '{name}' as needed{}", loss.unwrap_or_default()));
     };
     let follows_us = remote.notice.as_ref().is_some_and(|n| n.source == snapshot.state.cluster);
     if follows_us && !remote.primary && remote.lineage.can_follow(remote.end, &own.lineage) {
@@ -187,22 +233,29 @@ pub fn follow(
     if bytes == 0 && !writes {
         return Ok(format!("'{name}' has all of this cluster's WAL"));
     }
-    let ahead = format!("this cluster is ahead of '{name}' by {bytes} bytes of WAL, starting at {shared}");
-    if remote.lineage.timeline <= own.lineage.timeline {
-        return refuse(
-            "TAN0693",
-            ahead,
-            "The other cluster is not on a later timeline. Make it follow this cluster instead",
-        );
+    let commits = describe(&snapshot.state.cluster, commits);
+    let ahead = format!(
+        "this cluster is ahead of '{name}' by {bytes} bytes of WAL, starting at {shared}, with {commits}"
+    );
+    let is_own_branch = remote.lineage.timeline < own.lineage.timeline
+        && snapshot.state.own_elections().iter().any(|election| election.tli == own.lineage.timeline);
+    if remote.lineage.timeline > own.lineage.timeline {
+        if !rewinds {
+            let advice = "If the applications use the other cluster, save any data that you need, then use --rewind \
+                to discard this WAL. If they use this one, and the other was promoted for a test, run \
+                'tanist site follow' there instead";
+            return refuse("TAN0693", ahead, advice);
+        }
+    } else if !is_own_branch || !abandons_own(snapshot.state, remote) {
+        let advice = "The other cluster is not on a later timeline, and cannot replace this one. Check \
+            'tanist status' there";
+        return refuse("TAN0693", ahead, advice);
+    } else if !(rewinds && force) {
+        let advice = "The other cluster is not on a later timeline. If this cluster was promoted only for a test, \
+            --rewind --force discards its commits. If the applications use it, keep it as it is";
+        return refuse("TAN0693", ahead, advice);
     }
-    if !rewinds {
-        return refuse(
-            "TAN0693",
-            ahead,
-            "Save any data that you need, then use --rewind to discard this WAL",
-        );
-    }
-    Ok(format!("its writes after {shared} are discarded ({bytes} bytes of WAL so far)"))
+    Ok(format!("its writes after {shared} are discarded: {commits} ({bytes} bytes of WAL so far)"))
 }
 
 /// Plans an immediate promotion of this standby cluster, and describes the data loss. Refuses if there is no
@@ -221,14 +274,16 @@ pub fn promote(
         );
     };
     let name = &follows.source.cluster;
-    let Some(own) = servers(snapshot, |m| m.is_data_voter() && m.leads()).max_by_key(|s| replayed(s)) else {
+    let Some(own) = most_advanced(snapshot, |m| m.is_data_voter() && m.leads()) else {
         let what = "PostgreSQL is not running on any member eligible for promotion".into();
         return refuse("TAN0695", what, "Run 'tanist status' to see the cause");
     };
     let (least, remote) = (replayed(own), look.as_ref().ok());
-    let last_write = remote.and_then(|s| claimed_end(state, follows, s)).max(follows.last_write);
+    let last_write = remote.and_then(|s| claimed_end(state, follows, s)).max(follows.kept_write());
     let end = source_end(state, follows, look);
-    let fork = remote.filter(|s| s.has_left(&own.lineage, own.end)).map(|s| s.shared(&own.lineage, own.end));
+    let fork = remote
+        .filter(|s| state.must_rewind_to(s, &own.lineage, own.end))
+        .map(|s| s.shared(&own.lineage, own.end));
     let loss = Promoted {
         term: state.leadership.term,
         source: name.clone(),
@@ -236,11 +291,11 @@ pub fn promote(
         end,
     };
     if let Some(how) = sign_of_life(snapshot, look, end).filter(|_| !force) {
-        let advice = "Demote it first by running 'tanist site follow' there. With --force, both clusters \
-             accept writes (split brain)";
+        let advice = "To move the applications, demote it first by running 'tanist site follow' there. With --force, \
+             both clusters accept writes (split brain)";
         return refuse("TAN0694", format!("'{name}' {how}"), advice);
     }
-    let most = servers(snapshot, Member::is_data_voter).map(replayed).max().max(last_write);
+    let most = most_advanced(snapshot, Member::is_data_voter).map(replayed).max(last_write);
     if let Some(most) = most.filter(|most| least < *most && !force) {
         let what = format!(
             "WAL exists up to {}, but the best candidate for promotion has replayed only up to {}",
@@ -260,7 +315,9 @@ pub fn promote(
             words += &format!("; {node} is unreachable and may have more WAL");
         }
     }
-    if follows.reopens(least.timeline) {
+    if state.has_abandoned(least.timeline) {
+        words += "; no member has been rewound yet, so the writes of the test are kept";
+    } else if follows.reopens(least.timeline) {
         words += &format!("; this reverses the demotion, so '{name}' must not be promoted");
     }
     Ok((PromotionOrder { least, end, fork }, words))

@@ -6,14 +6,16 @@ use std::sync::Arc;
 use cluster::command::{Change, Command, Evidence, Kind, MemberState, StandbyChange, Trigger};
 use cluster::lineage::Branch;
 use cluster::recruited::recruited;
-use cluster::report::{Report, ServerReport, ServerState};
+use cluster::report::{Outage, Report, ServerReport, ServerState};
 use cluster::standby_cluster::{
-    FollowAction, PromotionOrder, Source, SourceEnd, SourceProbe, SourceServer, StandbyNotice, WalPoint,
+    Announcement, CommitCount, FollowAction, Follows, LinkSessions, OTHER_SITE_LEVEL, PromotionOrder, Source,
+    SourceEnd, SourceProbe, SourceServer, StandbyNotice, StandbyPhase, WalPoint,
 };
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, ElectionState, Lineage, Lsn, Position, SyncRule, Term, Timeline};
 use failover::forecast::ClusterSnapshot;
 use failover::standby_cluster::forecast;
+use failover::standby_cluster::other_site::{self, OtherSites};
 use failover::{Controller, ControllerEvent, Decision, LocalState, WaitReason, decide};
 
 use crate::clarifications::{at, id, node, state};
@@ -49,8 +51,14 @@ fn evidence_from(name: &str, promise: u64, lsn: u64) -> Evidence {
 }
 
 fn follow(term: u64, sysid: u64, rewinds_below: u32) -> StandbyChange {
-    let source = Source { cluster: "west".into(), sysid, ..Source::default() };
-    StandbyChange::Follow { term: Term(term), source, rewinds_below: Timeline(rewinds_below) }
+    let source =
+        Source { cluster: "west".into(), sysid, servers: vec!["west:5432".into()], ..Source::default() };
+    StandbyChange::Follow {
+        term: Term(term),
+        source,
+        rewinds_below: Timeline(rewinds_below),
+        abandons_own: false,
+    }
 }
 
 fn demoting() -> ClusterState {
@@ -353,11 +361,116 @@ fn demotion_is_refused_if_the_other_cluster_lags_or_does_not_stream() {
     let said = |end, streams, force| {
         let sight = SourceServer { streams, ..follower() };
         foreseen(&state, server(history(&[], 2), end), |s| {
-            forecast::follow(s, &Source::default(), &sight, false, force)
+            forecast::follow(s, &Source::default(), (&sight, None), false, force)
         })
         .map_err(|why| why.code)
     };
     assert!(said(600, true, false).is_ok_and(|words| words.contains("is 100 bytes")));
     assert_eq!([said(600, false, false), said(1 << 30, true, false)], [Err("TAN0696"), Err("TAN0696")]);
     assert!(said(1 << 30, false, true).is_ok());
+}
+
+/// A standby cluster that was promoted to timeline 68 for a test, and has agreed to follow timeline 35 again.
+fn after_a_test() -> ClusterState {
+    let mut state = step(&promoting(), take_over(3, 900)).expect("it is promoted");
+    let rewinds_below = Timeline(35);
+    let last_write = Some(WalPoint { timeline: Timeline(68), lsn: Lsn(1500) });
+    let source = Source { cluster: "west".into(), sysid: 7, ..Source::default() };
+    state.follows = Some(Box::new(Follows {
+        source,
+        stage: StandbyPhase::Following,
+        last_write,
+        rewinds_below,
+        abandons_own: true,
+    }));
+    state
+}
+
+#[test]
+fn tested_cluster_follows_an_earlier_timeline_only_with_rewind_and_force() {
+    let state = ClusterState {
+        level: OTHER_SITE_LEVEL,
+        ..step(&promoting(), take_over(3, 900)).expect("it is promoted")
+    };
+    let (tested, production) = (history(&[(2, 500), (35, 900)], 68), leader(of_west(), 2000));
+    let commits = Some(CommitCount { count: 3, first_ms: 1000, last_ms: 61_000, is_complete: true });
+    let said = |remote: &SourceServer, rewind, force| {
+        foreseen(&state, server(tested.clone(), 1500), |s| {
+            forecast::follow(s, &Source::default(), (remote, commits), rewind, force)
+        })
+    };
+    let whose = "3 commits that 'shop' made between 1970-01-01T00:00:01Z and 1970-01-01T00:01:01Z";
+    for (rewind, force) in [(false, false), (true, false), (false, true)] {
+        assert!(said(&production, rewind, force).is_err_and(|why| why.what.contains(whose)));
+    }
+    assert!(said(&production, true, true).is_ok_and(|words| words.contains(whose)));
+    assert!(said(&SourceServer { primary: false, ..production.clone() }, true, true).is_err());
+
+    assert!(!state.must_rewind_to(&production, &tested, Lsn(1500)));
+    assert!(after_a_test().must_rewind_to(&production, &tested, Lsn(1500)));
+    let followed_further = history(&[(2, 500), (35, 2500)], 37);
+    assert!(!after_a_test().must_rewind_to(&production, &followed_further, Lsn(2600)), "the probe is stale");
+}
+
+#[test]
+fn discarded_test_does_not_stand_in_the_way_of_a_real_promotion() {
+    let lost = Err("no answer".to_string());
+    let planned = foreseen(&after_a_test(), server(of_west(), 2000), |s| forecast::promote(s, &lost, false));
+    assert_eq!(
+        planned.map(|(order, _)| order.least),
+        Ok(WalPoint { timeline: Timeline(35), lsn: Lsn(2000) })
+    );
+}
+
+#[test]
+fn elected_member_yields_without_a_write_and_the_operator_can_reopen() {
+    let elected =
+        ClusterState { level: OTHER_SITE_LEVEL, ..step(&promoting(), take_over(3, 900)).expect("elected") };
+    let change = |term| StandbyChange::Yield { term: Term(term), to: "north".into() };
+    let yielded = step(&elected, change(3)).expect("n1 is elected");
+    let follows = yielded.standby().expect("it is demoted");
+    assert!(!follows.source.has_address() && follows.reopens(Timeline(35)) && yielded.rules.is_empty());
+    assert_eq!(follows.last_write.map(|last| last.lsn), Some(Lsn(900)));
+    assert!(step(&yielded, change(4)).is_err());
+    assert!(step(&ClusterState { level: OTHER_SITE_LEVEL, ..state() }, change(1)).is_err(), "it is open");
+    let by_another = Command { at_ms: 0, by: node("n2"), change: Change::Standby(change(3)) };
+    assert!(elected.apply(&by_another).is_err());
+}
+
+#[test]
+fn only_a_promotion_during_a_long_outage_makes_the_source_yield() {
+    let linked = ClusterState { links: ["tanist_link_west".into()].into(), ..state() };
+    let outage = |state: &ClusterState, own_ms, up_ms, theirs_ms: Option<u64>| {
+        let outage = theirs_ms.map(|lasted_ms| Box::new(Outage { lasted_ms, why: None }));
+        let reports = [(node("n2"), (Report { up_ms, outage, ..Report::first(id("n2")) }, 0))].into();
+        other_site::outage_to_check(ClusterSnapshot { state, reports: &reports }, &node("n1"), own_ms)
+    };
+    assert_eq!(outage(&linked, 90_000, 1000, Some(60_000)), Some(60_000));
+    assert_eq!(outage(&linked, 90_000, 1000, None), Some(90_000), "n2 has only just started");
+    assert_eq!(outage(&linked, 90_000, 500_000, Some(2000)), None, "only n1 was away");
+    assert_eq!(outage(&linked, 90_000, 500_000, None), None);
+    assert_eq!(outage(&state(), 90_000, 1000, None), None, "there is no standby cluster");
+    let promoted =
+        |age_s| Announcement::parse(&Announcement { cluster: "west".into(), age_s }.to_string()).unwrap();
+    assert!(other_site::must_yield(&promoted(50), 60_000));
+    assert!(!other_site::must_yield(&promoted(70), 60_000), "the source kept running after that promotion");
+}
+
+#[test]
+fn source_reports_a_stopped_link_and_a_promoted_standby_cluster() {
+    let linked = ClusterState { links: ["tanist_link_west".into()].into(), ..state() };
+    let mut seen = OtherSites::default();
+    let mut codes = |sessions: &LinkSessions, ms| {
+        seen.observe(&linked, sessions, at(ms));
+        Vec::from_iter(seen.problems(&linked, at(ms), 0).into_iter().map(|problem| problem.code))
+    };
+    let (none, streaming) =
+        (LinkSessions::default(), LinkSessions { streaming: linked.links.clone(), announcement: None });
+    assert!(codes(&none, 0).is_empty() && codes(&none, 29_000).is_empty());
+    assert_eq!(codes(&none, 30_000), ["TAN1301"]);
+    assert!(codes(&streaming, 31_000).is_empty());
+    let announcement = Some(Announcement { cluster: "west".into(), age_s: 5 });
+    assert_eq!(codes(&LinkSessions { announcement, ..LinkSessions::default() }, 70_000), ["TAN1300"]);
+    assert_eq!(codes(&none, 75_000), ["TAN1300"]);
+    assert!(codes(&streaming, 90_000).is_empty());
 }

@@ -215,6 +215,13 @@ impl Instance {
         lsn.parse().map_err(|_| Error::BadAnswer(format!("invalid LSN '{lsn}'")))
     }
 
+    /// When the last commit that this standby has replayed since its start was made, in Unix milliseconds.
+    pub async fn last_replayed_commit_ms(&self) -> Result<Option<u64>> {
+        let query =
+            "SELECT coalesce((extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000)::int8::text, '')";
+        Ok(self.shared_sql().await?.value("report its last commit", query).await?.parse().ok())
+    }
+
     /// Runs a checkpoint and waits for it to complete.
     pub async fn checkpoint(&self) -> Result<()> {
         let sql = self.sql().await?;

@@ -30,7 +30,7 @@ const FINISHED: &str = "SELECT oldest_active_xid AS until, \
 
 impl Instance {
     /// The end of the WAL that the data files may reflect.
-    async fn data_position(&self) -> Result<Lsn> {
+    pub(crate) async fn data_position(&self) -> Result<Lsn> {
         let lsn = self.shared_sql().await?.value("report its WAL position", POSITION).await?;
         lsn.parse().map_err(|_| Error::BadAnswer(format!("invalid LSN '{lsn}'")))
     }

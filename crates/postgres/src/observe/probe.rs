@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::{Duration, Instant};
 
 use cluster::report::{LeaderReport, Leftovers, ServerReport, ServerState, StandbyProgress};
+use cluster::standby_cluster::{Announcement, LinkSessions};
 use cluster::write_check::ActivitySample;
 use cluster::{Lsn, MemberId, Term, Timeline};
 use guard::tree;
@@ -89,7 +90,7 @@ const CONNECTING_WAIT_EVENTS: [&str; 3] =
     ["WalReceiverUpstreamCatchup", "LibPQWalReceiverReceive", "LibPQWalReceiverConnect"];
 
 const STANDBYS: &str = "SELECT r.application_name, r.state, r.sent_lsn, r.write_lsn, r.flush_lsn, r.replay_lsn, s.slot_name, \
-    r.pid, CASE WHEN r.sync_priority > 0 THEN r.usename END AS acknowledges_as, \
+    r.pid, r.usename, CASE WHEN r.sync_priority > 0 THEN r.usename END AS acknowledges_as, \
     {reply_time} AS reply_time, \
     (extract(epoch FROM r.replay_lag) * 1000)::int8 AS replay_lag \
     FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid";
@@ -295,6 +296,7 @@ impl Prober {
             self.primary(row, standbys)
         };
         let mut probe = result?;
+        probe.server.links = link_sessions(standbys);
         if probe.leading.is_some() {
             let overridden =
                 self.parts.sync.keep_in_force(ruled, text(row, "rule").unwrap_or_default()).await;
@@ -411,6 +413,19 @@ fn wake_postmaster(pid: i32) {
 fn is_disconnect(why: &Error) -> bool {
     matches!(why, Error::Unreachable(_))
         || matches!(why, Error::Sql { sqlstate, .. } if sqlstate.starts_with("57P"))
+}
+
+fn link_sessions(senders: &[SimpleQueryRow]) -> Option<Box<LinkSessions>> {
+    let mut sessions = LinkSessions::default();
+    for row in senders {
+        let Some(role) = text(row, "usename").filter(|role| roles::is_link_role(role)) else { continue };
+        if let Some(announcement) = text(row, "application_name").and_then(Announcement::parse) {
+            sessions.announcement = Some(announcement);
+        } else if matches!(text(row, "state"), Some("streaming" | "catchup" | "backup")) {
+            sessions.streaming.insert(role.to_string());
+        }
+    }
+    (sessions != LinkSessions::default()).then(|| Box::new(sessions))
 }
 
 fn is_impostor(row: &SimpleQueryRow) -> bool {

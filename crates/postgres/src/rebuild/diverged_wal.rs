@@ -2,7 +2,9 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
+use cluster::standby_cluster::CommitCount;
 use cluster::{Lineage, Lsn};
 use os::{RunAs, durable};
 use wal::control_file::ControlFile;
@@ -19,6 +21,9 @@ const KEPT_BYTES_MAX: u64 = 256 << 20;
 /// Diverged WAL is saved for this many timelines; the oldest is removed first.
 const KEPT_TIMELINES_MAX: usize = 4;
 
+/// An operator waits for the count.
+const COUNT_LIMIT: Duration = Duration::from_secs(2);
+
 /// What clients know of the commits in diverged WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DivergedCommits {
@@ -34,6 +39,13 @@ impl Rebuilder {
         own.end = self.scanner.damage().map_or(own.end, |damage| damage.reached);
         let Some(fork) = own.lineage.fork_from(kept).filter(|fork| *fork < own.end) else { return };
         self.save_wal(own, fork, commits).await;
+    }
+
+    /// Counts the local commits from the record boundary `from` on.
+    pub async fn count_commits(&self, from: Lsn) -> Result<CommitCount> {
+        let (deadline, pgdata) = (Instant::now() + COUNT_LIMIT, self.pg.site.dir.pgdata());
+        let (lineage, end) = (self.pg.lineage(), self.pg.data_position().await?);
+        off_loop(move || Ok(commits::count(&pgdata, &lineage, (from, end), deadline)?)).await
     }
 
     /// Saves the WAL beyond any damage, which a promotion gives up.

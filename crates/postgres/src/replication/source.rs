@@ -9,7 +9,7 @@ use std::process::Output;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::standby_cluster::{Source, SourceServer};
+use cluster::standby_cluster::{Announcement, Source, SourceServer};
 use cluster::{Lsn, Timeline};
 use os::durable;
 use os::sync::Mutex;
@@ -113,6 +113,20 @@ impl SourceConnector {
                 .into_owned();
         parse_source_probe(&stdout, address)
             .ok_or_else(|| Error::BadAnswer(format!("{address} returned no timeline history")))
+    }
+
+    /// Keeps a session with this announcement on the former source's server at `address` for a few seconds.
+    pub async fn announce(
+        &self,
+        credentials: &SourceCredentials,
+        address: &str,
+        announcement: &Announcement,
+    ) -> Result<()> {
+        // A replication connection appears in `pg_stat_replication`, which the agent there reads at every probe.
+        let pairs = [("replication", "database".to_string()), ("application_name", announcement.to_string())];
+        let source = format!("{} {}", self.conninfo_of(credentials, address)?, conninfo(&pairs));
+        let result = self.psql(&source, &["SELECT pg_sleep(5)"], QUERY_TIMEOUT).await;
+        result.ok_or_else(|| no_answer(address, QUERY_TIMEOUT))?.map(drop)
     }
 
     /// Runs a query that returns one JSON value on the server at `address`, using `psql` and the `pg_rewind`

@@ -187,6 +187,12 @@ impl Roles {
         self.pg.sql().await
     }
 
+    /// The roles of all links.
+    pub async fn link_roles(&self) -> Result<Vec<String>> {
+        let query = format!("SELECT rolname FROM pg_roles WHERE starts_with(rolname, '{}_')", roles::LINKS);
+        self.pg.shared_sql().await?.column("list the roles of links", &query).await
+    }
+
     /// Whether `role` is a standby cluster's role and has this password.
     pub async fn link_has_password(&self, role: &str, password: Password) -> Result<bool> {
         if !roles::is_link_role(role) {

@@ -208,15 +208,15 @@ impl ClientContext {
     /// Sends the heartbeat signal to clients that may be waiting, if they asked for heartbeats or the proxy
     /// is cut off from the cluster.
     pub fn send_heartbeats(&self) {
-        let is_cut_off = self.cut_off.get().is_some();
+        let is_cut_off = self.cut_off.get().is_some() || self.pooler.routing.borrow().is_standby_cluster;
         self.order(ClientSignal::Heartbeat, |ClientEntry { info, .. }| {
             (is_cut_off || info.heartbeats.get())
                 && (info.server.get() != 0 || info.waits.get().is_some() || info.in_doubt.get())
         });
     }
 
-    /// The error that sends a client to another proxy while this one is cut off from the cluster. A client on
-    /// loopback or a Unix socket is assumed to have no other proxy and gets `None`, unless it asked for
+    /// The error that sends a client to another proxy while this one is in a standby cluster, or cut off. In the
+    /// latter case, a client on loopback or a Unix socket is assumed to have no other proxy and gets `None`, unless it asked for
     /// heartbeats.
     pub(super) fn refusal(
         &self,
@@ -224,9 +224,14 @@ impl ClientContext {
         from: Option<SocketAddr>,
         heartbeats: bool,
     ) -> Option<String> {
+        let routing = self.pooler.routing.borrow();
+        if routing.is_standby_cluster && routing.candidates(route_request).is_empty() {
+            return Some(
+                "TAN1304: this is a standby cluster, which has no primary. Connect to the other site".into(),
+            );
+        }
         let why = self.cut_off.get()?;
         let is_remote = from.is_some_and(|from| !from.ip().to_canonical().is_loopback());
-        let routing = self.pooler.routing.borrow();
         let needs_primary = route_request.location == DatabaseLocation::Common
             && routing
                 .candidates(route_request)

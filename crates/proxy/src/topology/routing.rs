@@ -77,6 +77,8 @@ pub struct Routing {
     pub holding: bool,
     /// No agent of the current term is heard, so the lack of a primary says nothing about the servers.
     pub is_unknown: bool,
+    /// The primary is in another cluster, so waiting for one here is pointless.
+    pub is_standby_cluster: bool,
     /// Set while sessions can be moved to the next primary.
     pub handover: Option<Handover>,
     /// The read candidates for each configured lag limit.
@@ -149,6 +151,7 @@ impl Routing {
             primary: merged.leader.as_ref().map(|leader| Rc::from(leader.postgres.as_str())),
             holding: merged.handing_over,
             is_unknown: merged.leader.is_none() && merged.contact == Contact::NoAgent,
+            is_standby_cluster: merged.is_standby_cluster,
             handover: merged.handover.clone(),
             readers: readers(&readable, policy, merged.handing_over),
             standbys: reached

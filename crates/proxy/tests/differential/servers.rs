@@ -160,6 +160,7 @@ fn start_agent(dir: &Path, postgres_port: u16) -> (Runtime, String) {
     let address = peers.listens_on().to_string();
     let routes = Routes {
         has_quorum: None,
+        is_standby_cluster: false,
         handover: None,
         cluster: "shop".to_string(),
         from: name.clone(),

@@ -113,6 +113,7 @@ impl MockAgents {
         let all = speakers.map(|agent| {
             let mut routes = Routes {
                 has_quorum: None,
+                is_standby_cluster: false,
                 handover: None,
                 cluster: "shop".to_string(),
                 from: node(agent.name),

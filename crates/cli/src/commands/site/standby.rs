@@ -188,7 +188,8 @@ pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool)
     }
     let (leader, loss) = (now.leader.unwrap_or_default(), now.promoted.unwrap_or_default());
     let said = format!("{leader} is the primary and accepts writes; {loss}");
-    print_done(&CommandOutcome { said, term: now.term, ..done }, json)
+    let warning = done.warning.clone();
+    print_done(&CommandOutcome { said, term: now.term, ..done }.with_warning(warning), json)
 }
 
 async fn wait_until(client: &Client, what: &str, holds: impl Fn(&Status) -> bool) -> Result<Status> {

@@ -4,9 +4,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use cluster::command::{Change, Command, Member};
-use cluster::report::ServerReport;
+use cluster::report::{ServerReport, StandbyProgress};
 use cluster::state::Phase;
-use cluster::{CommandRefusal, MemberId, NodeId};
+use cluster::{CommandRefusal, MemberId, NodeId, SyncRule};
 
 use super::refusal::ForecastError;
 use crate::election::switchover::{Successors, catch_up_limit_ms};
@@ -47,6 +47,43 @@ pub fn switchover(
     };
     let why = if why_not.is_empty() { "no other data member is eligible".into() } else { why_not.join(", ") };
     best.map(|m| m.node).ok_or(CommandRefusal::NoCandidate(why.into()))
+}
+
+/// Like `switchover`, if `to` had its vote and streamed from the primary, as a site move first arranges.
+pub fn switchover_with_vote(
+    snapshot: ClusterSnapshot<'_>,
+    by: &NodeId,
+    to: &NodeId,
+) -> Result<NodeId, CommandRefusal> {
+    let (mut state, mut reports) = (snapshot.state.clone(), snapshot.reports.clone());
+    if let Some(member) = state.members.get_mut(to) {
+        (member.tags.no_vote, member.tags.upstream) = (false, None);
+    }
+    // Any caught-up member is eligible while there are no synchronous standbys, and `to` is about to become one.
+    state.rules.iter_mut().for_each(|active| active.rule = SyncRule::leader_only());
+    let primary = state.leadership.leader.as_ref().and_then(|leader| reports.get_mut(&leader.node));
+    let cascaded = state.member_id(to).and_then(|member| {
+        let server = snapshot.server_of(&member).filter(|server| server.streaming.is_some())?;
+        let (end, replay, replay_lag_ms) = (server.end, server.replay, server.replay_lag_ms);
+        let (sent, write, flush, streaming) = (end, end, end, true);
+        Some(StandbyProgress {
+            member,
+            streaming,
+            sent,
+            write,
+            flush,
+            replay,
+            reply_age_ms: 0,
+            replay_lag_ms,
+            replay_rate: 0,
+        })
+    });
+    if let Some((leading, row)) = primary.and_then(|(report, _)| report.leading.as_mut()).zip(cascaded)
+        && leading.standbys.iter().all(|known| known.member != row.member)
+    {
+        leading.standbys.push(row);
+    }
+    switchover(ClusterSnapshot { state: &state, reports: &reports }, by, Some(to), None)
 }
 
 /// Refuses `node` as the next primary if it is known to be unable to serve the applications.
