@@ -110,7 +110,7 @@ run-soak-debian: ## install the .deb on Debian 13, and follow the first guides (
 run-soak-e2e: ## run the slow end-to-end tests
 	@$(SOAK_STEP)
 
-run-soak-life: ## take three clusters through 100 operations and faults, and 12 years
+run-soak-life: ## take three clusters through 100 operations and faults, and four other layouts through 30
 	@$(SOAK_STEP)
 
 run-soak-routers: ## take every router through the whole table of events, with HAProxy 2.6 and 3 (root)

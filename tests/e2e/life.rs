@@ -5,16 +5,23 @@ mod checks;
 mod clock;
 mod consumer;
 mod hosts;
+mod standby_cluster;
 mod steps;
 
-use self::hosts::Life;
+pub use self::hosts::join_host;
+use self::hosts::{Layout, Life};
 use self::steps::{ROUTINE, Step};
 use crate::harness::{TestCluster, local_sql, run_test};
 use crate::random::Random;
 
 #[test]
 fn a_short_life_outlasts_its_hosts_and_certificates() {
-    run_test(live("life", Random::new(1), vec![Step::ReplaceAllHosts, Step::Years(12), Step::LoseHost]));
+    run_test(live(
+        "life",
+        Layout::Full,
+        Random::new(1),
+        vec![Step::ReplaceAllHosts, Step::Years(12), Step::LoseHost],
+    ));
 }
 
 /// The highest bit of the system identifier is then set. A major upgrade also creates a new identifier.
@@ -46,12 +53,41 @@ fn soak_a_long_life_spans_twelve_years() {
     all.extend([Step::ReplaceAllHosts, Step::Upgrade]);
     all.extend(ROUTINE.iter().cycle().take(count - all.len()));
     all.sort_by_cached_key(|_| random.below(u64::MAX));
-    run_test(live("long-life", random, all));
+    run_test(live("long-life", Layout::Full, random, all));
 }
 
-async fn live(name: &str, random: Random, all: Vec<Step>) {
+fn live_in(layout: Layout) {
+    let count = std::env::var("TANIST_E2E_STEPS").map_or(30, |count| count.parse().unwrap());
+    let mut random = Random::new(1);
+    let mut all = vec![Step::Years(12), Step::ReplaceAllHosts, Step::Upgrade];
+    all.extend(layout.steps().iter().chain(&ROUTINE).cycle().take(count - all.len()));
+    all.sort_by_cached_key(|_| random.below(u64::MAX));
+    run_test(live(&format!("{layout:?}"), layout, random, all));
+}
+
+#[test]
+fn soak_layout_with_two_hosts_and_a_witness() {
+    live_in(Layout::TwoHosts);
+}
+
+#[test]
+fn soak_layout_with_etcd() {
+    live_in(Layout::Etcd);
+}
+
+#[test]
+fn soak_layout_with_a_second_site() {
+    live_in(Layout::SecondSite);
+}
+
+#[test]
+fn soak_layout_with_a_standby_cluster() {
+    live_in(Layout::StandbyCluster);
+}
+
+async fn live(name: &str, layout: Layout, random: Random, all: Vec<Step>) {
     let began = std::time::Instant::now();
-    let mut life = Life::begin(name, random).await;
+    let mut life = Life::begin(name, layout, random).await;
     checks::restart_for_slot(&life).await;
     for (number, step) in (1..).zip(all) {
         println!("seed {}, step {number} at {:.0?}: {step:?}", life.random.seed, began.elapsed());

@@ -184,8 +184,8 @@ def soak_e2e() -> list[Job]:
 
 
 def soak_life() -> list[Job]:
-    (test,) = e2e_jobs("soak-life", "life::soak_")
-    jobs = []
+    (test,) = e2e_jobs("soak-life", "life::soak_a_long_life")
+    jobs = e2e_jobs("soak-life", "life::soak_layout")
     for seed in (1, 2, 3):
         command = ["env", f"TANIST_E2E_SEED={seed}", *test.command]
         jobs.append(Job(test.step, f"{test.name}, seed {seed}", command, directory=test.directory))

@@ -1,7 +1,7 @@
-//! An empty host onto which a backup is restored.
+//! An empty host onto which a backup is restored, or which becomes a standby cluster.
 
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use api::Status;
@@ -17,6 +17,7 @@ use crate::harness::wait_until;
 
 pub struct Host<'a> {
     plan: &'a Plan,
+    cluster: &'static str,
     dir: PathBuf,
     /// The API, peer and PostgreSQL ports.
     ports: [u16; 3],
@@ -32,7 +33,7 @@ impl Drop for Host<'_> {
             // The server of a paused restore outlives its command.
             let _ = self.conclude("--cancel").output();
         }
-        test_support::remove_stamp_records("playground", "n1", &self.data_dir());
+        test_support::remove_stamp_records(self.cluster, "n1", &self.data_dir());
     }
 }
 
@@ -40,7 +41,7 @@ impl<'a> Host<'a> {
     pub fn new(plan: &'a Plan, name: &str) -> Self {
         let dir = plan.dir.join(name);
         fs::create_dir(&dir).unwrap();
-        Self { plan, dir, ports: [(); 3].map(|()| free_port()), guard: None }
+        Self { plan, cluster: "playground", dir, ports: [(); 3].map(|()| free_port()), guard: None }
     }
 
     pub fn data_dir(&self) -> PathBuf {
@@ -51,13 +52,30 @@ impl<'a> Host<'a> {
     /// two apart does not depend on the name.
     pub fn restore(&self, repository: &Repository, target: &str, flags: &[&str]) -> Command {
         let mut command = repository.command(self.plan, &["restore", "--to", target]);
-        command.args(["--cluster", "playground", "--name", "n1", "--address", "127.0.0.1", "--no-proxy"]);
+        self.add_host_options(&mut command);
+        command.args(flags);
+        command
+    }
+
+    /// Creates the standby cluster `west`, which also reads WAL with `restore_command`.
+    pub fn init_standby_cluster(&mut self, link: &Path, restore_command: &str) {
+        self.cluster = "west";
+        let mut command = limited(&self.plan.binary);
+        command.args(["init", "--follow"]).arg(link);
+        self.add_host_options(&mut command);
+        stdout(&mut command);
+        let config = fs::read_to_string(self.config()).unwrap();
+        fs::write(self.config(), format!("{config}\n[replica]\nrestore_command = '{restore_command}'\n"))
+            .unwrap();
+    }
+
+    fn add_host_options(&self, command: &mut Command) {
+        command.args(["--cluster", self.cluster, "--name", "n1", "--address", "127.0.0.1", "--no-proxy"]);
         for (flag, port) in ["--api-port", "--peers-port", "--pg-port"].into_iter().zip(self.ports) {
             command.arg(flag).arg(port.to_string());
         }
         command.arg("--dir").arg(self.dir.join("etc")).arg("--data-dir").arg(self.data_dir());
-        command.arg("--pg-bin").arg(&self.plan.pg_bin).args(flags);
-        command
+        command.arg("--pg-bin").arg(&self.plan.pg_bin);
     }
 
     /// Builds the command that ends a paused restore. `flag` is `--resume` or `--cancel`.
@@ -93,11 +111,15 @@ impl<'a> Host<'a> {
 
     /// Runs `tanist run` and waits until the cluster is writable.
     pub async fn start(&mut self) {
+        self.spawn();
+        wait_until(|| self.status().is_some_and(|status| status.writable), "the restored cluster").await;
+    }
+
+    pub fn spawn(&mut self) {
         let log = File::create(self.dir.join("tanist.log")).unwrap();
         let mut run = Command::new(&self.plan.binary);
         run.args(["run", "--config"]).arg(self.config()).stdout(log.try_clone().unwrap()).stderr(log);
         self.guard = Some(run.current_dir("/").spawn().unwrap());
-        wait_until(|| self.status().is_some_and(|status| status.writable), "the restored cluster").await;
     }
 
     /// A `tanist` command for the restored cluster.
@@ -115,6 +137,11 @@ impl<'a> Host<'a> {
     #[track_caller]
     pub fn sql(&self, sql: &str) -> String {
         stdout(&mut psql(self.plan, &self.data_dir().join("run"), self.ports[2], sql))
+    }
+
+    pub fn try_sql(&self, sql: &str) -> Option<String> {
+        let output = psql(self.plan, &self.data_dir().join("run"), self.ports[2], sql).output().unwrap();
+        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_string())
     }
 
     fn config(&self) -> PathBuf {

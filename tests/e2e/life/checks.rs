@@ -7,16 +7,20 @@ use playground::layout::PlannedNode;
 use serde_json::Value;
 
 use super::consumer::wait_until_slot_is_current;
-use super::hosts::{Life, Role};
+use super::hosts::{Layout, Life, Role};
+use super::standby_cluster::CONTENTS;
 use super::steps::Step;
 use crate::backups::source::command;
 use crate::harness::{TestCluster, WAIT_TIMEOUT, try_local_sql, try_tanist, wait_until};
 
-const CONTENTS: &str = "SELECT count(*), sum(hashtext(ledger::text)) FROM ledger";
 const HAS_SLOT: &str = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc'";
 
 /// Waits until every member follows the primary and every candidate has the consumer's slot.
 pub async fn settle(life: &Life) {
+    // Tanist restarts only the standbys that are eligible for promotion.
+    if life.layout == Layout::SecondSite {
+        return restart_for_slot(life).await;
+    }
     wait_for_slot(life, |_| ()).await;
 }
 
@@ -63,6 +67,9 @@ pub async fn verify(life: &Life) {
         all.iter().all(|contents| contents.is_ok() && *contents == all[0])
     };
     wait_until(agree, "the same rows on all members").await;
+    if let Some(west) = &life.west {
+        west.wait_until_equal(cluster).await;
+    }
     assert_eq!(crate::damage::verify(cluster, &[]), Default::default());
 
     cluster.wait_until("a status without problems", |s| s.problems.is_empty() && s.proxies.len() == 1).await;

@@ -11,6 +11,7 @@ use playground::layout::PlannedNode;
 
 use super::clock::Calendar;
 use super::consumer::{CREATE_SLOT, Consumer};
+use super::standby_cluster::West;
 use crate::backups::commands::{json, limited, stdout};
 use crate::backups::repository::Repository;
 use crate::backups::source::{command, enable};
@@ -18,6 +19,7 @@ use crate::harness::{TestCluster, local_sql, tanist};
 use crate::operations::release;
 use crate::random::Random;
 use crate::receiver::{Receiver, restart_agent};
+use crate::servers::EtcdCluster;
 
 /// A member's role is the first letter of its name.
 #[derive(Clone, Copy, PartialEq)]
@@ -26,10 +28,38 @@ pub enum Role {
     Candidate = b'n',
     Delayed = b'd',
     Witness = b'w',
+    Remote = b'r',
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Layout {
+    /// Three candidates, a delayed standby and a witness.
+    Full,
+    /// Two candidates and a WAL witness, as in the next two layouts.
+    TwoHosts,
+    SecondSite,
+    StandbyCluster,
+    /// Three candidates.
+    Etcd,
+}
+
+impl Layout {
+    pub fn roles(self) -> &'static [Role] {
+        use Role::{Candidate, Delayed, Remote, Witness};
+        match self {
+            Self::Full => &[Candidate, Candidate, Witness, Candidate, Delayed],
+            Self::TwoHosts | Self::StandbyCluster => &[Candidate, Candidate, Witness],
+            Self::SecondSite => &[Candidate, Candidate, Witness, Remote, Remote],
+            Self::Etcd => &[Candidate, Candidate, Candidate],
+        }
+    }
 }
 
 pub struct Life {
+    pub layout: Layout,
+    pub west: Option<West>,
     pub cluster: TestCluster,
+    pub etcd: Option<EtcdCluster>,
     pub calendar: Calendar,
     pub random: Random,
     /// The writes of all loads that have ended.
@@ -42,10 +72,13 @@ pub struct Life {
 }
 
 impl Life {
-    pub async fn begin(name: &str, random: Random) -> Self {
+    pub async fn begin(name: &str, layout: Layout, random: Random) -> Self {
         let calendar = Calendar::new(name);
+        let etcd = (layout == Layout::Etcd).then(|| EtcdCluster::start(1, None));
         let mut cluster = TestCluster::begin_with(name, |options| {
-            options.nodes = Some(2);
+            options.nodes = Some(if layout == Layout::Etcd { 3 } else { 2 });
+            options.wal_witness = ![Layout::Full, Layout::Etcd].contains(&layout);
+            options.store = etcd.as_ref().map(|etcd| format!("etcd={}", etcd.urls()[0]).parse().unwrap());
             options.binary = Some(calendar.program.clone());
             // The oldest supported pgBackRest can archive this version and the next.
             options.pg_bin = Some(release("14"));
@@ -62,10 +95,30 @@ impl Life {
         enable(&cluster, &repository, &["wal_level=logical", "failure_detection_ms=5000"]).await;
         local_sql(&cluster, &cluster.leader().await, CREATE_SLOT);
         let consumer = Consumer::start(&cluster);
+        if etcd.is_some() {
+            // The etcd of a distribution is older than the one that Tanist recommends.
+            let said = stdout(limited("etcd").arg("--version"));
+            let version = said.split_whitespace().nth(2).unwrap();
+            tanist(&cluster, &["settings", "set", &format!("accepted_problems=TAN0221 etcd:{version}")]);
+        }
         let history = History { operations: Vec::new() };
-        let mut life = Self { cluster, calendar, random, history, consumer, receiver, hosts: 2, loads: 0 };
-        life.add_host(Role::Candidate);
-        life.add_host(Role::Delayed);
+        let west = if layout == Layout::StandbyCluster { Some(West::create(&cluster).await) } else { None };
+        let mut life = Self {
+            layout,
+            west,
+            cluster,
+            etcd,
+            calendar,
+            random,
+            history,
+            consumer,
+            receiver,
+            hosts: 3,
+            loads: 0,
+        };
+        for role in &layout.roles()[3..] {
+            life.add_host(*role);
+        }
         life
     }
 
@@ -74,41 +127,19 @@ impl Life {
         all.filter(|node| node.name.as_str().starts_with(char::from(role as u8))).cloned().collect()
     }
 
-    /// Joins a host under a new name, as the manual describes it.
+    /// Joins and starts a host under a new name.
     pub fn add_host(&mut self, role: Role) -> PlannedNode {
         self.hosts += 1;
-        let name = NodeId::new(&format!("{}{}", char::from(role as u8), self.hosts)).unwrap();
+        let name = format!("{}{}", char::from(role as u8), self.hosts);
         let (kind, options): (_, &[&str]) = match role {
             Role::Candidate => (Kind::Data, &[]),
             Role::Delayed => (Kind::Data, &["--delay", "2s"]),
-            Role::Witness => (Kind::Witness, &["--witness"]),
+            Role::Witness if self.layout == Layout::Full => (Kind::Witness, &["--witness"]),
+            Role::Witness => (Kind::WalWitness, &["--wal-witness"]),
+            Role::Remote => (Kind::Data, &["--no-vote"]),
         };
-        let added = json(command(&self.cluster, &[&["member", "add", name.as_str()], options].concat()));
-        let port = test_support::reserve_ports(3);
-        let node = PlannedNode {
-            name,
-            kind,
-            address: "127.0.0.1".into(),
-            api: port,
-            peers: port + 1,
-            postgres: port + 2,
-        };
-        let plan = &mut self.cluster.stage.plan;
-        let mut join = limited(&plan.binary);
-        join.args([
-            "join",
-            "--no-proxy",
-            "--address",
-            &node.address,
-            "--token",
-            added["token"].as_str().unwrap(),
-        ]);
-        join.arg("--dir").arg(plan.node_dir(&node)).arg("--data-dir").arg(plan.node_dir(&node));
-        let ports = [("api", node.api), ("peers", node.peers), ("pg", node.postgres)];
-        join.args(ports.map(|(of, port)| format!("--{of}-port={port}")));
-        stdout(join.arg("--pg-bin").arg(&plan.pg_bin));
-        self.receiver.subscribe_to(&plan.node_dir(&node));
-        plan.nodes.push(node.clone());
+        let node = join_host(&mut self.cluster, &name, kind, options);
+        self.receiver.subscribe_to(&self.cluster.stage.plan.node_dir(&node));
         self.cluster.stage.start(&node).unwrap();
         node
     }
@@ -139,4 +170,35 @@ impl Life {
     pub async fn stop_load(&mut self) {
         self.history.operations.extend(self.cluster.load.take().unwrap().finish().await.operations);
     }
+}
+
+/// Joins a host as the manual describes it, without starting it.
+pub fn join_host(cluster: &mut TestCluster, name: &str, kind: Kind, options: &[&str]) -> PlannedNode {
+    let name = NodeId::new(name).unwrap();
+    let added = json(command(cluster, &[&["member", "add", name.as_str()], options].concat()));
+    let port = test_support::reserve_ports(3);
+    let node = PlannedNode {
+        name,
+        kind,
+        address: "127.0.0.1".into(),
+        api: port,
+        peers: port + 1,
+        postgres: port + 2,
+    };
+    let plan = &mut cluster.stage.plan;
+    let mut join = limited(&plan.binary);
+    join.args([
+        "join",
+        "--no-proxy",
+        "--address",
+        &node.address,
+        "--token",
+        added["token"].as_str().unwrap(),
+    ]);
+    join.arg("--dir").arg(plan.node_dir(&node)).arg("--data-dir").arg(plan.node_dir(&node));
+    let ports = [("api", node.api), ("peers", node.peers), ("pg", node.postgres)];
+    join.args(ports.map(|(of, port)| format!("--{of}-port={port}")));
+    stdout(join.arg("--pg-bin").arg(&plan.pg_bin));
+    plan.nodes.push(node.clone());
+    node
 }
