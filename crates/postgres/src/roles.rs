@@ -69,6 +69,12 @@ pub fn fingerprint() -> String {
     )
 }
 
+/// The role of a link that is created for `cluster`.
+#[must_use]
+pub fn link_role(cluster: &str) -> String {
+    format!("{LINKS}_{}", cluster.replace('-', "_"))
+}
+
 /// Whether `role` is a valid name for a standby cluster's replication role. Such a name needs no quoting.
 #[must_use]
 pub fn is_link_role(role: &str) -> bool {

@@ -67,6 +67,16 @@ impl West {
         self.wait_until_streaming().await;
     }
 
+    /// Settings are changed on both sides.
+    pub async fn apply(&self, setting: &str, cluster: &TestCluster) {
+        let table = new_name("resized");
+        local_sql(cluster, &cluster.leader().await, &format!("CREATE TABLE {table} ()"));
+        wait_until(|| self.0.try_sql(&format!("TABLE {table}")).is_some(), "west to replay the change").await;
+        self.wait_until_streaming().await;
+        self.tanist(&["settings", "set", setting]);
+        self.tanist(&["restart", "--yes"]);
+    }
+
     pub fn follow_new_link(&self, cluster: &TestCluster, flags: &[&str]) -> String {
         self.tanist(&[&["site", "follow", &renew_link(cluster), "--yes"], flags].concat())
     }

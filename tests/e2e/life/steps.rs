@@ -113,11 +113,13 @@ pub async fn take(life: &mut Life, step: Step) {
             cluster.stage.start_proxy().unwrap();
         }
         Step::Resize => {
-            tanist(
-                cluster,
-                &["settings", "set", &format!("max_connections={}", 100 + life.random.below(100))],
-            );
-            tanist(cluster, &["restart", "--yes"]);
+            let setting = format!("max_connections={}", 100 + life.random.below(100));
+            for args in [&["settings", "set", &setting][..], &["restart", "--yes"]] {
+                tanist(cluster, args);
+            }
+            if let Some(west) = &life.west {
+                west.apply(&setting, cluster).await;
+            }
         }
         Step::RotatePasswords => drop(tanist(cluster, &["certs", "rotate", "--secrets", "--keep-superuser"])),
         Step::ExpireBackups => expire_backups(life).await,

@@ -10,6 +10,7 @@ use cluster::state::Phase;
 use failover::standby_cluster::other_site::{OtherSites, announcement, watched_source};
 use futures_util::future::join_all;
 use os::sync::Mutex;
+use postgres::roles::link_role;
 use store::Store;
 use tokio::time::{sleep, timeout};
 
@@ -54,9 +55,14 @@ impl StandbyCluster {
             sessions.announcement = announcement(snapshot.forecast_input());
             seen.lock().observe(state, &sessions, now);
             let mut links: BTreeSet<String> = state.links.union(&sessions.streaming).cloned().collect();
-            let is_any_silent = !seen.lock().silent(now).is_empty();
-            if is_any_silent && let Ok(roles) = self.local.roles.link_roles().await {
-                links.retain(|role| roles.contains(role));
+            let silent = seen.lock().silent(now);
+            if !silent.is_empty()
+                && let Ok(roles) = self.local.roles.link_roles().await
+            {
+                // After a failback, the standby cluster uses this cluster's former role until its link is renewed.
+                let former =
+                    Some(link_role(&state.cluster)).filter(|role| links.len() > 1 && silent.contains(role));
+                links.retain(|role| roles.contains(role) && Some(role) != former.as_ref());
             }
             seen.lock().retain(&links);
             *self.shared.inbox.site_problems.lock() = seen.lock().problems(state, now, clock::unix_ms());

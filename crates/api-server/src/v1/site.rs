@@ -69,7 +69,7 @@ pub(crate) async fn link_site(api: ApiState, request: Request<LinkBody>) -> Http
             standby_cluster::password(&api.dispatcher.context.local, &f.source).map_err(no_link)?,
         ),
         None => (
-            format!("{}_{}", roles::LINKS, asked.name.replace('-', "_")),
+            roles::link_role(&asked.name),
             asked
                 .existing_password
                 .as_deref()
