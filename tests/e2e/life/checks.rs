@@ -56,6 +56,24 @@ async fn wait_for_slot(life: &Life, on_lacking: impl Fn(&[&str])) {
     }
 }
 
+/// The etcd of a distribution is usually older than the one that Tanist recommends.
+pub async fn accept_old_etcd(life: &Life) {
+    let printed = command(&life.cluster, &["doctor", "--json"]).output().unwrap().stdout;
+    let diagnosis: Value = serde_json::from_slice(&printed).unwrap();
+    let Some(finding) = diagnosis["findings"].as_array().unwrap().iter().find(|one| one["code"] == "TAN0221")
+    else {
+        return;
+    };
+    // The status shows it only after the first two examinations.
+    let began = Instant::now();
+    while try_tanist(&life.cluster, &["problem", "accept", "TAN0221", finding["object"].as_str().unwrap()])
+        .is_err()
+    {
+        assert!(began.elapsed() < WAIT_TIMEOUT * 2, "{finding}");
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    }
+}
+
 pub async fn verify(life: &Life) {
     life.consumer.wait_until_received(&life.history).await;
     let cluster = &life.cluster;

@@ -95,12 +95,6 @@ impl Life {
         enable(&cluster, &repository, &["wal_level=logical", "failure_detection_ms=5000"]).await;
         local_sql(&cluster, &cluster.leader().await, CREATE_SLOT);
         let consumer = Consumer::start(&cluster);
-        if etcd.is_some() {
-            // The etcd of a distribution is older than the one that Tanist recommends.
-            let said = stdout(limited("etcd").arg("--version"));
-            let version = said.split_whitespace().nth(2).unwrap();
-            tanist(&cluster, &["settings", "set", &format!("accepted_problems=TAN0221 etcd:{version}")]);
-        }
         let history = History { operations: Vec::new() };
         let west = if layout == Layout::StandbyCluster { Some(West::create(&cluster).await) } else { None };
         let mut life = Self {
