@@ -274,7 +274,7 @@ fn outcome(
         validation.unasked.into_iter().map(|(node, why)| (node.to_string(), scrubbed(why, settings)));
     SettingsOutcome {
         said,
-        changes: before.settings.differences(settings).iter().map(|l| redact::difference(l)).collect(),
+        changes: before.settings.all_differences(settings).iter().map(|l| redact::difference(l)).collect(),
         restart,
         proxy_restart: Vec::new(),
         remarks: [validation.overrides, remarks(before, settings)].concat(),

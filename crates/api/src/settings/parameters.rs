@@ -71,7 +71,25 @@ fn assignments(parameters: &BTreeMap<String, String>) -> impl Iterator<Item = St
     })
 }
 
+/// TOML reads `pg_stat_statements.max` as a key of a table. This restores the name that the user wrote.
+fn join_dotted_names(table: Table, prefix: &str, joined: &mut Table) -> Result<(), String> {
+    for (key, value) in table {
+        let name = format!("{prefix}{key}");
+        match value {
+            Value::Table(inner) if !inner.is_empty() => {
+                join_dotted_names(inner, &format!("{name}."), joined)?
+            }
+            _ if joined.contains_key(&name) => return Err(format!("the parameter '{name}' is set twice")),
+            value => drop(joined.insert(name, value)),
+        }
+    }
+    Ok(())
+}
+
 fn to_strings(section: &mut Value) -> Result<(), String> {
+    if let Some(table) = section.as_table_mut() {
+        join_dotted_names(std::mem::take(table), "", table)?;
+    }
     for (name, value) in section.as_table_mut().into_iter().flat_map(Table::iter_mut) {
         *value = Value::String(match &*value {
             Value::String(text) => text.clone(),
@@ -84,4 +102,23 @@ fn to_strings(section: &mut Value) -> Result<(), String> {
         });
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn converted(text: &str) -> Result<Table, String> {
+        let mut file: Table = text.parse().unwrap();
+        convert_values(&mut file).map(|()| file)
+    }
+
+    #[test]
+    fn dotted_name_needs_no_quotes() {
+        let plain = "[parameters]\na.b = 1\na.c.d = 'x'\n[member_parameters]\nn1.a.b = 2";
+        let quoted = "[parameters]\n'a.b' = '1'\n'a.c.d' = 'x'\n[member_parameters]\nn1.'a.b' = '2'";
+        assert_eq!(converted(plain), Ok(quoted.parse().unwrap()));
+        assert!(converted("[parameters]\na.b = 1\n'a.b' = 2").unwrap_err().contains("'a.b' is set twice"));
+        assert!(converted("[parameters]\na.b = [1]").unwrap_err().contains("'a.b'"));
+    }
 }
