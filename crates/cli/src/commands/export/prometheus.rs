@@ -77,7 +77,9 @@ fn scrape(status: &Status, groups: &[TargetGroup]) -> String {
     }
     out.push("scrape_configs:".to_string());
     for group in groups {
-        out.push(format!("  - job_name: {}", group.labels.job));
+        // Job names must be unique, whereas the alerting rules expect the same label in every cluster.
+        let Labels { job, cluster } = &group.labels;
+        out.push(format!("  - job_name: {}", yaml(&format!("{job}/{cluster}"))));
         // At this interval, an agent's PostgreSQL connection stays open between scrapes.
         out.push("    scrape_interval: 15s".to_string());
         // Agents set the `cluster` label themselves. The static label is for proxies and for agents that are
@@ -85,7 +87,7 @@ fn scrape(status: &Status, groups: &[TargetGroup]) -> String {
         out.push("    honor_labels: true".to_string());
         out.push("    static_configs:".to_string());
         out.push(format!("      - targets: [{}]", group.targets.iter().map(|t| yaml(t)).join(", ")));
-        out.push(format!("        labels: {{ cluster: {} }}", yaml(&group.labels.cluster)));
+        out.push(format!("        labels: {{ job: {job}, cluster: {} }}", yaml(cluster)));
     }
     out.join("\n")
 }
@@ -111,10 +113,10 @@ mod tests {
         let status = status("127.0.0.1:5501");
         let text = scrape(&status, &groups(&status, &["app:9187".to_string()]));
         let all = text.split_once("scrape_configs:\n").unwrap().1;
-        let expected = "  - job_name: tanist\n    scrape_interval: 15s\n    honor_labels: true\n    static_configs:\n      \
-                        - targets: [\"127.0.0.1:8008\", \"10.0.0.2:8008\"]\n        labels: { cluster: \"shop\" }\n  \
-                        - job_name: tanist-proxy\n    scrape_interval: 15s\n    honor_labels: true\n    static_configs:\n      \
-                        - targets: [\"app:9187\"]\n        labels: { cluster: \"shop\" }";
+        let expected = "  - job_name: \"tanist/shop\"\n    scrape_interval: 15s\n    honor_labels: true\n    static_configs:\n      \
+                        - targets: [\"127.0.0.1:8008\", \"10.0.0.2:8008\"]\n        labels: { job: tanist, cluster: \"shop\" }\n  \
+                        - job_name: \"tanist-proxy/shop\"\n    scrape_interval: 15s\n    honor_labels: true\n    static_configs:\n      \
+                        - targets: [\"app:9187\"]\n        labels: { job: tanist-proxy, cluster: \"shop\" }";
         assert_eq!(all, expected);
         assert!(!text.contains("# n1"), "{text}");
         assert_eq!(groups(&status, &[]).len(), 1);
