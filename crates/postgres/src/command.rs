@@ -30,7 +30,7 @@ const ENVIRONMENT: [(&str, &str); 4] = [("PATH", PATH), ("LC_ALL", "C"), ("LANG"
 static CONFIGURED: OnceLock<BTreeMap<String, String>> = OnceLock::new();
 
 /// Groups of environment variables that child processes inherit. None holds a secret.
-const INHERITED: [&[&str]; 4] = [
+const INHERITED: [&[&str]; 6] = [
     // `nss_wrapper` provides a user name for a user ID that has no passwd entry.
     &["LD_PRELOAD", "NSS_WRAPPER_PASSWD", "NSS_WRAPPER_GROUP"],
     // A drill shifts a member's clock with libfaketime. PostgreSQL must see the same time, as on a real host.
@@ -38,6 +38,9 @@ const INHERITED: [&[&str]; 4] = [
     // These let pgBackRest access S3 with a Kubernetes pod's AWS identity, including from `archive_command`.
     &["AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE"],
     &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
+    // These name the CA of an LDAP directory.
+    &["LDAPTLS_CACERT"],
+    &["LDAPTLS_CACERTDIR"],
 ];
 
 /// Adds `variables` to the environment of all programs. Only the first call has an effect.
