@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::proxies::ProxyStatus;
-use api::proxies::clients::{ClientFilter, ClientQuestion, ClientSession, ProxyClients, ServerProcess};
+use api::proxies::clients::{
+    ClientFilter, ClientQuestion, ClientSession, ProxyClients, ServerProcess, SessionWork,
+};
 use futures_util::future::join_all;
 use host_config::HostConfig;
 use itertools::Itertools as _;
@@ -50,7 +52,10 @@ async fn sessions(config: &HostConfig, filter: &ClientFilter) -> Result<Vec<Clie
     if config.postgres.is_none() || paths::server_dir(config).is_ok_and(is_stopped) {
         return Ok(Vec::new());
     }
-    let query = "SELECT pid, usename, datname, host(client_addr), client_port, application_name, state \
+    let query = "SELECT pid, usename, datname, host(client_addr), client_port, application_name, state, \
+        abs(extract(epoch FROM now() - xact_start))::int8 AS age_s, \
+        CASE WHEN state = 'active' THEN wait_event_type || ':' || wait_event END AS wait, \
+        CASE WHEN wait_event_type = 'Lock' THEN array_to_string(pg_blocking_pids(pid), ' ') END AS blockers \
         FROM pg_stat_activity WHERE backend_type IN ('client backend', 'walsender') AND usesysid IS NOT NULL";
     let rows =
         connect(config).await?.rows("list the sessions", query).await.map_err(|why| why.to_string())?;
@@ -66,6 +71,11 @@ async fn sessions(config: &HostConfig, filter: &ClientFilter) -> Result<Vec<Clie
             application: column("application_name"),
             state: column("state"),
             backend: read(row, "pid").map(|pid| ServerProcess { server: config.name.to_string(), pid }),
+            work: read(row, "age_s").map(|age_s| SessionWork {
+                age_s,
+                wait: read(row, "wait"),
+                blocked_by: column("blockers").split(' ').flat_map(str::parse).unique().collect(),
+            }),
             ..ClientSession::default()
         };
         if !is_internal(&session) && filter.matches(&session.role, &session.database, session.address) {

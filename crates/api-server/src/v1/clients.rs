@@ -3,6 +3,7 @@
 //! The servers are asked before the proxies, so that a pooled connection which opens in between is not taken for a direct
 //! session.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -77,6 +78,8 @@ impl Survey {
     async fn run(mut self) -> ClientList {
         let call = ClientsCall::Sessions(self.question.filter.clone());
         let sessions = self.call_members::<Vec<ClientSession>>(|_| Some(call.clone())).await.concat();
+        let works: BTreeMap<_, _> =
+            sessions.iter().filter_map(|one| one.backend.clone().zip(one.work.clone())).collect();
         let mut list = ClientList::default();
         let mut pooled = BTreeSet::new();
         let mut to_terminate = BTreeSet::new();
@@ -88,7 +91,13 @@ impl Survey {
                     list.omitted += answer.omitted;
                     for client in answer.clients {
                         let backend = client.backend.map(|process| self.on_member(process));
-                        list.clients.push(ClientSession { proxy: Some(name.clone()), backend, ..client });
+                        let work = backend.as_ref().and_then(|process| works.get(process)).cloned();
+                        list.clients.push(ClientSession {
+                            proxy: Some(name.clone()),
+                            backend,
+                            work,
+                            ..client
+                        });
                     }
                 }
                 Err(error) => list.unreachable.push(UnreachableHost { kind: "proxy".into(), name, error }),
@@ -111,8 +120,11 @@ impl Survey {
         for (node, error) in self.failures {
             list.unreachable.push(UnreachableHost { kind: "member".into(), name: node.to_string(), error });
         }
-        list.clients
-            .sort_by(|a, b| (&a.role, &a.database, a.address).cmp(&(&b.role, &b.database, b.address)));
+        let roots = list.root_blockers();
+        list.clients.sort_by_cached_key(|one| {
+            let blocked = one.backend.as_ref().and_then(|process| roots.get(process)).copied();
+            (Reverse(blocked), one.role.clone(), one.database.clone(), one.address)
+        });
         list
     }
 

@@ -4,11 +4,14 @@ use std::process::ExitCode;
 
 use anyhow::{Result, anyhow, bail};
 use api::endpoints;
-use api::proxies::clients::{ClientFilter, ClientList, ClientSession, UnreachableHost};
+use api::proxies::clients::{ClientFilter, ClientList, ClientSession, ServerProcess, UnreachableHost};
+use api::units::span;
 use itertools::Itertools as _;
 
 use crate::globals::Globals;
 use crate::output;
+
+const FOUND: &str = "Found";
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -43,7 +46,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = globals.client()?;
     let Some(Command::Disconnect) = args.command else {
         let list = client.call(endpoints::search_clients(&filter)).await?;
-        return output::finish(globals.json, &list, &describe(&list, "Found"));
+        return output::finish(globals.json, &list, &describe(&list, FOUND));
     };
     if filter == ClientFilter::default() {
         bail!("TAN0616: no clients are selected. Use --role, --database or --address");
@@ -63,8 +66,18 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 fn describe(list: &ClientList, verb: &str) -> String {
     let mut lines = Vec::new();
     if !list.clients.is_empty() {
-        let heading =
-            ["role", "database", "address", "application", "proxy", "state", "pin", "server process"];
+        let heading = [
+            "role",
+            "database",
+            "address",
+            "application",
+            "proxy",
+            "state",
+            "pin",
+            "server process",
+            "age",
+            "wait",
+        ];
         let mut rows = vec![heading.map(String::from).to_vec()];
         rows.extend(list.clients.iter().map(row));
         lines.push(output::table(&rows));
@@ -75,6 +88,13 @@ fn describe(list: &ClientList, verb: &str) -> String {
         (count, 0) => format!("{verb} {count} clients."),
         (count, omitted) => format!("{verb} {count} clients, of which {omitted} are not listed."),
     });
+    for (ServerProcess { server, pid }, count) in list.root_blockers().into_iter().filter(|_| verb == FOUND) {
+        let sessions = if count == 1 { "1 session".into() } else { format!("{count} sessions") };
+        lines.push(match pid {
+            0 => format!("A prepared transaction on {server} blocks {sessions}. See pg_prepared_xacts there."),
+            _ => format!("Process {pid} on {server} blocks {sessions}. To end it, run there: SELECT pg_terminate_backend({pid})"),
+        });
+    }
     for UnreachableHost { kind, name, error } in &list.unreachable {
         lines.push(format!("No result from {kind} {name}: {}", printable(error)));
     }
@@ -88,7 +108,12 @@ fn row(client: &ClientSession) -> Vec<String> {
         .backend
         .as_ref()
         .map_or(String::new(), |process| format!("{} on {}", process.pid, process.server));
-    let cells: [&str; 8] = [
+    let age = client.work.as_ref().map(|work| span(work.age_s * 1000)).unwrap_or_default();
+    let mut wait = client.work.as_ref().and_then(|work| work.wait.clone()).unwrap_or_default();
+    if let Some(work) = client.work.as_ref().filter(|work| !work.blocked_by.is_empty()) {
+        wait += &format!(", blocked by {}", work.blocked_by.iter().take(3).join(" "));
+    }
+    let cells: [&str; 10] = [
         &client.role,
         &client.database,
         &address,
@@ -97,6 +122,8 @@ fn row(client: &ClientSession) -> Vec<String> {
         &client.state,
         &client.pins.join(", "),
         &process,
+        &age,
+        &wait,
     ];
     cells.map(printable).to_vec()
 }

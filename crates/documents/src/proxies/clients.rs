@@ -1,5 +1,6 @@
 //! The bodies of `/v1/clients`, and the question about its clients that a proxy gets from an agent.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
@@ -55,6 +56,48 @@ pub struct ClientSession {
     pub pins: Vec<String>,
     /// The server process; null if the client has none.
     pub backend: Option<ServerProcess>,
+    /// What the server process is doing; null between transactions.
+    pub work: Option<SessionWork>,
+}
+
+/// The open transaction of a server process.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct SessionWork {
+    /// Seconds since the transaction began.
+    pub age_s: u64,
+    /// The wait event of a running statement, such as `Lock:relation`.
+    pub wait: Option<String>,
+    /// The processes on the same server whose locks it waits for; 0 is a prepared transaction.
+    pub blocked_by: Vec<u32>,
+}
+
+impl ClientList {
+    /// The processes that block others and wait for no listed one, each with the number of sessions behind it.
+    #[must_use]
+    pub fn root_blockers(&self) -> BTreeMap<ServerProcess, usize> {
+        let mut waiters: BTreeMap<ServerProcess, Vec<&ServerProcess>> = BTreeMap::new();
+        for (process, work) in
+            self.clients.iter().filter_map(|one| one.backend.as_ref().zip(one.work.as_ref()))
+        {
+            for &pid in &work.blocked_by {
+                waiters.entry(ServerProcess { pid, ..process.clone() }).or_default().push(process);
+            }
+        }
+        let waiting: BTreeSet<&ServerProcess> = waiters.values().flatten().copied().collect();
+        let count_behind = |root: &ServerProcess| {
+            let (mut seen, mut open) = (BTreeSet::new(), vec![root]);
+            while let Some(next) = open.pop() {
+                open.extend(waiters.get(next).into_iter().flatten().filter(|waiter| seen.insert(**waiter)));
+            }
+            seen.len()
+        };
+        waiters
+            .keys()
+            .filter(|one| !waiting.contains(one))
+            .map(|root| (root.clone(), count_behind(root)))
+            .collect()
+    }
 }
 
 /// A PostgreSQL backend.
