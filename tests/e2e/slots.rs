@@ -60,7 +60,7 @@ fn soak_slot_of_a_stopped_consumer_is_kept_or_reported_on_18() {
             AND invalidation_reason IS NULL";
         for round in 0..12 {
             let first = cluster.leader().await;
-            if local_sql(&cluster, &first, exists) == "0" {
+            if local_sql(&cluster, &first, &format!("{exists} AND failover")) == "0" {
                 let _ = try_local_sql(&cluster, &first, "SELECT pg_drop_replication_slot('cdc')");
                 local_sql(
                     &cluster,
@@ -89,8 +89,11 @@ fn soak_slot_of_a_stopped_consumer_is_kept_or_reported_on_18() {
             let term = cluster.term().await;
             tanist(&cluster, &["failover", "--to", first.name.as_str(), "--yes"]);
             cluster.next_term(term).await;
+            if !is_crash {
+                let what = format!("the slot after a switchover, in round {round} of seed {}", random.seed);
+                wait_until(|| local_sql(&cluster, &first, exists) == "1", &what).await;
+            }
             if local_sql(&cluster, &first, exists) == "0" {
-                assert!(is_crash, "seed {}, round {round}: a switchover has lost the slot", random.seed);
                 cluster
                     .wait_until("the report", |s| s.problems.iter().any(|one| one.code == "TAN1107"))
                     .await;

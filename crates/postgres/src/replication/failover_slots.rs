@@ -120,12 +120,15 @@ impl FailoverSlots {
     async fn replace_with_copies(&self, slots: &[&String]) -> Result<()> {
         let sql = SqlConnection::connect(&self.pg.site.dir, self.pg.port()).await?;
         let may_copy = self.pg.config().may_copy_slots();
+        let mut databases = Vec::new();
         for (number, slot) in slots.iter().enumerate() {
             tracing::info!(
                 slot,
                 "dropping a logical slot of this former primary so that it can be synchronized"
             );
             let name = literal(slot);
+            let database = format!("SELECT database FROM pg_replication_slots WHERE slot_name = {name}");
+            databases.push(sql.value("list its logical slots", &database).await?);
             let duplicate =
                 format!("SELECT pg_copy_logical_replication_slot({name}, 'tanist_leftover_{number}', true)");
             if may_copy && let Err(why) = sql.rows("copy a replication slot", &duplicate).await {
@@ -136,13 +139,22 @@ impl FailoverSlots {
         }
         let began = Instant::now();
         while may_copy && began.elapsed() < REPLACEMENT_LIMIT {
-            // This fails while the slot sync worker runs, which then does the work.
-            let _ = sql.rows("synchronize its slots", "SELECT pg_sync_replication_slots()").await;
+            // This fails while the slot sync worker runs, which then does the work. An error drops the temporary
+            // slots of its session, so it needs another.
+            let _ = self
+                .pg
+                .sql()
+                .await?
+                .rows("synchronize its slots", "SELECT pg_sync_replication_slots()")
+                .await;
             let copies = sql.column("list its logical slots", COPIES).await?;
             let lacking: Vec<String> =
                 slots.iter().filter(|slot| !copies.contains(slot)).map(ToString::to_string).collect();
             if lacking.is_empty() {
                 break;
+            }
+            if sql.value("report its recovery status", "SELECT pg_is_in_recovery()").await? == "f" {
+                return self.restore_from_duplicates(slots, &databases).await;
             }
             *self.unsynced.lock() = lacking;
             // The other copies may need the room.
@@ -154,6 +166,23 @@ impl FailoverSlots {
                 sql.rows("drop a replication slot", &drop_it).await?;
             }
             sleep(REPLACEMENT_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Brings back the slots of a server that was promoted before it had their copies. They lose the option `failover`.
+    async fn restore_from_duplicates(&self, slots: &[&String], databases: &[String]) -> Result<()> {
+        for (number, (slot, database)) in slots.iter().zip(databases).enumerate() {
+            let name = literal(slot);
+            let restore = format!(
+                "SELECT pg_copy_logical_replication_slot('tanist_leftover_{number}', {name}, false) \
+                 WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = {name})"
+            );
+            // A copy belongs to the database of the session that makes it.
+            let sql = SqlConnection::connect_to(&self.pg.site.dir, self.pg.port(), database).await?;
+            if !sql.rows("copy a replication slot", &restore).await?.is_empty() {
+                tracing::warn!(slot, "restored a logical slot; set its option failover again");
+            }
         }
         Ok(())
     }
