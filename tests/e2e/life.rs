@@ -89,7 +89,7 @@ async fn live(name: &str, layout: Layout, random: Random, all: Vec<Step>) {
     let began = std::time::Instant::now();
     let mut life = Life::begin(name, layout, random).await;
     checks::restart_for_slot(&life).await;
-    checks::accept_old_etcd(&life).await;
+    checks::wait_until_old_etcd_is_accepted(&life).await;
     for (number, step) in (1..).zip(all) {
         println!("seed {}, step {number} at {:.0?}: {step:?}", life.random.seed, began.elapsed());
         life.receiver.entries.lock().unwrap().clear();

@@ -33,7 +33,7 @@ const RULES: [DecisionRule; 17] = [
     ("witness", witness),
     ("first_probe", first_probe),
     ("overtaken", overtaken),
-    ("follow_source", standby_cluster::follow),
+    ("follow_source", follow_source),
     ("fence", fence),
     ("cut_over", cut_over),
     ("started_as_primary", rejoin::started_as_primary),
@@ -119,6 +119,13 @@ fn first_probe(view: &View<'_>) -> Option<Decision> {
 /// kills the server at its deadline.
 fn overtaken(view: &View<'_>) -> Option<Decision> {
     view.is_overtaken().then(|| Decision::wait(WaitReason::NewerState))
+}
+
+/// A standby cluster has no primary to raise the compatibility level, so any member does.
+fn follow_source(view: &View<'_>) -> Option<Decision> {
+    let mut decision = standby_cluster::follow(view)?;
+    decision.command = decision.command.or_else(|| level::raise(view));
+    Some(decision)
 }
 
 fn fence(view: &View<'_>) -> Option<Decision> {

@@ -18,7 +18,6 @@ use cluster::{Action, Durability, MemberId, SyncRule};
 
 use crate::election::ranking::Candidate;
 use crate::election::{ballot, fencing};
-use crate::operations::level;
 use crate::state::View;
 use crate::verdict::{Decision, WaitReason};
 
@@ -35,11 +34,7 @@ pub(crate) fn follow(view: &View<'_>) -> Option<Decision> {
         return Some(Decision { action: Some(action), command: quarantine(view), ..Decision::default() });
     }
     Some(match follows.stage {
-        StandbyPhase::Following if view.me.kind == Kind::Data => {
-            let decision = follow::track(view, follows);
-            // There is no primary to raise the compatibility level.
-            Decision { command: decision.command.or_else(|| level::raise(view)), ..decision }
-        }
+        StandbyPhase::Following if view.me.kind == Kind::Data => follow::track(view, follows),
         _ if ballot::must_recruit(view) => Decision::act(view, Action::Recruit { term }),
         StandbyPhase::Promoting(order) if ballot::is_our_turn(view) => conclude(view, follows, order),
         StandbyPhase::Promoting(_) | StandbyPhase::Following | StandbyPhase::Demoting => Decision::default(),

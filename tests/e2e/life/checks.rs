@@ -57,7 +57,7 @@ async fn wait_for_slot(life: &Life, on_lacking: impl Fn(&[&str])) {
 }
 
 /// The etcd of a distribution is usually older than the one that Tanist recommends.
-pub async fn accept_old_etcd(life: &Life) {
+pub async fn wait_until_old_etcd_is_accepted(life: &Life) {
     let printed = command(&life.cluster, &["doctor", "--json"]).output().unwrap().stdout;
     let diagnosis: Value = serde_json::from_slice(&printed).unwrap();
     let Some(finding) = diagnosis["findings"].as_array().unwrap().iter().find(|one| one["code"] == "TAN0221")

@@ -88,7 +88,7 @@ impl West {
         wait_until_problem(cluster, "TAN1300", true).await;
         cluster.writes_flow().await;
         let said = self.follow_new_link(cluster, &["--rewind", "--force"]);
-        assert!(said.contains("that 'west' made between"), "{said}");
+        assert!(said.contains("commits that 'west' made"), "{said}");
     }
 
     /// Switches to `west` and back.

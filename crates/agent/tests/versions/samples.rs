@@ -40,6 +40,7 @@ use serde_json::Value;
 pub fn all() -> Vec<(&'static str, Value)> {
     let mut all = vec![
         sample("state", &state()),
+        sample("state", &promoted_state()),
         sample("report", &report()),
         sample("report", &Report::first(id("n1"))),
         sample("vows", &sample_election_state()),
@@ -344,6 +345,12 @@ fn steps() -> Vec<StandbyChange> {
     ]
 }
 
+fn promoted_state() -> ClusterState {
+    let former = standby_cluster::FormerSource { source: Source::default(), promoted_ms: 9 };
+    let links = ["tanist_link_west".into()].into();
+    ClusterState { former_source: Some(Box::new(former)), links, ..ClusterState::default() }
+}
+
 fn event(reason: Reason) -> HistoryEvent {
     HistoryEvent { at_ms: 9, revision: 8, term: Term(7), by: node("n1"), reason, requester: None }
 }
@@ -639,11 +646,6 @@ fn cutovers() -> Vec<(&'static str, Value)> {
     let reason = Reason::EpochBegan(Box::new(upgrade.purpose.clone()));
     let (base, previous) = (Some(at.clone()), Some(at.clone()));
     let state = ClusterState {
-        former_source: Some(Box::new(standby_cluster::FormerSource {
-            source: Source::default(),
-            promoted_ms: 9,
-        })),
-        links: ["tanist_link_west".into()].into(),
         cutover: Some(Box::new(Cutover {
             id,
             plan: restore,

@@ -20,7 +20,10 @@ pub(super) fn reported(observed: &Observed<'_>, _: &Status) -> Vec<Problem> {
             own.extend(check(report));
         }
         all.extend(own.into_iter().map(|problem| problem.on(node)));
-        for found in report.checkup.iter().flat_map(|checkup| &checkup.problems) {
+        // The last checks may precede a demotion, and their advice would then point at the other cluster.
+        let is_current =
+            |found: &&Problem| observed.state.follows.is_none() || !found.code.starts_with("TAN130");
+        for found in report.checkup.iter().flat_map(|checkup| &checkup.problems).filter(is_current) {
             // The primary also finds some of the standbys' problems. An earlier release names no subject.
             if !all.iter().any(|listed| listed.key() == found.key() && (found.from_doctor || listed == found))
             {

@@ -175,13 +175,13 @@ fn describe(cluster: &str, commits: Option<CommitCount>) -> String {
     match commits {
         Some(CommitCount { count: 0, is_complete: true, .. }) => format!("no commits of '{cluster}'"),
         None | Some(CommitCount { count: 0, .. }) => format!("an unknown number of commits of '{cluster}'"),
-        Some(CommitCount { count, first_ms, last_ms, is_complete }) => format!(
-            "{}{count} commit{} that '{cluster}' made between {} and {}",
-            if is_complete { "" } else { "more than the " },
-            if count == 1 { "" } else { "s" },
-            time(first_ms),
-            time(last_ms)
-        ),
+        Some(CommitCount { count, first_ms, last_ms, is_complete }) => {
+            let (first, last) = (time(first_ms), time(last_ms));
+            let when =
+                if first == last { format!("at {first}") } else { format!("between {first} and {last}") };
+            let more = if is_complete { "" } else { "more than the " };
+            format!("{more}{count} commit{} that '{cluster}' made {when}", if count == 1 { "" } else { "s" })
+        }
     }
 }
 
@@ -338,6 +338,8 @@ fn sign_of_life(snapshot: ClusterSnapshot<'_>, look: &SourceProbe, end: SourceEn
         Ok(_) => matches!(end, SourceEnd::Moving(_))
             .then(|| format!("is running and may accept writes again: {UNCONFIRMED}")),
         Err(why) if is_refusal(look) => Some(format!("is reachable and may accept writes ({why})")),
+        // After it has yielded, a member may stream from another.
+        Err(_) if snapshot.state.standby().is_some_and(|follows| !follows.source.has_address()) => None,
         Err(_) => servers(snapshot, Member::is_data_voter)
             .any(|s| s.streaming.is_some())
             .then(|| "still sends WAL".into()),

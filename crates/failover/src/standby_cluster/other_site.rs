@@ -18,11 +18,15 @@ use crate::state::ClusterSnapshot;
 pub const ANNOUNCEMENT_WAIT: Duration = Duration::from_secs(3);
 /// No operator promotes the other site during a shorter outage.
 const OUTAGE_MS_MIN: u64 = 10_000;
+/// An outage seems to begin this much too early, because the time of the last write is not stored at once.
+const OUTAGE_ERROR_MS: u64 = 4_000;
 /// A former source that is gone for this long is not expected back.
 const WATCHED_MS: u64 = 30 * 24 * 3600 * 1000;
 /// A standby cluster reconnects within this time after a failover or a restart.
 const SILENCE_LIMIT: Duration = Duration::from_secs(30);
-/// What was seen of the other site stands for this long, because it is not seen without interruption.
+/// An announcement is renewed at once.
+const ANNOUNCEMENT_LASTS: Duration = Duration::from_secs(3);
+/// The former source is probed at least this often.
 const SIGHTING_LASTS: Duration = Duration::from_secs(15);
 
 /// How long the cluster has accepted no writes, if a standby cluster may have been promoted meanwhile. `own_ms` is the
@@ -55,7 +59,7 @@ pub fn announcement(snapshot: ClusterSnapshot<'_>) -> Option<Announcement> {
 /// Whether the promotion fell into an outage that has lasted `outage_ms`.
 #[must_use]
 pub fn must_yield(announcement: &Announcement, outage_ms: u64) -> bool {
-    announcement.age_s.saturating_mul(1000) <= outage_ms
+    announcement.age_s.saturating_mul(1000).saturating_add(OUTAGE_ERROR_MS) <= outage_ms
 }
 
 /// The former source, as long as it is to be told of the promotion.
@@ -114,7 +118,9 @@ impl OtherSites {
     pub fn problems(&self, state: &ClusterState, now: Time, now_ms: u64) -> Vec<Problem> {
         let own = &state.cluster;
         let is_recent = |at: Time| now.since(at) < SIGHTING_LASTS;
-        if let Some((other, _)) = self.announced.as_ref().filter(|(_, at)| is_recent(*at)) {
+        if let Some((other, _)) =
+            self.announced.as_ref().filter(|(_, at)| now.since(*at) < ANNOUNCEMENT_LASTS)
+        {
             let what =
                 format!("standby cluster '{other}' was promoted, so both it and '{own}' accept writes");
             return [split_brain(what, other)].into();
@@ -153,7 +159,7 @@ impl OtherSites {
 }
 
 fn split_brain(what: String, other: &str) -> Problem {
-    let advice = "find out which cluster the applications use, and run 'tanist site follow' on the other one; with \
-        --dry-run, it counts the commits that would be discarded";
+    let advice = "find out which cluster the applications use, and run 'tanist site follow' on the other one; \
+        it first counts the commits that would be discarded";
     Problem::new("TAN1300", what, advice).about("cluster", other)
 }

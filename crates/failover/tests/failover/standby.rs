@@ -431,6 +431,8 @@ fn elected_member_yields_without_a_write_and_the_operator_can_reopen() {
     let follows = yielded.standby().expect("it is demoted");
     assert!(!follows.source.has_address() && follows.reopens(Timeline(35)) && yielded.rules.is_empty());
     assert_eq!(follows.last_write.map(|last| last.lsn), Some(Lsn(900)));
+    let from_a_member = ServerReport { streaming: Some(Term(3)), ..server(of_west(), 900) };
+    assert!(foreseen(&yielded, from_a_member, |s| forecast::promote(s, &Err(String::new()), false)).is_ok());
     assert!(step(&yielded, change(4)).is_err());
     assert!(step(&ClusterState { level: OTHER_SITE_LEVEL, ..state() }, change(1)).is_err(), "it is open");
     let by_another = Command { at_ms: 0, by: node("n2"), change: Change::Standby(change(3)) };
@@ -453,6 +455,10 @@ fn only_a_promotion_during_a_long_outage_makes_the_source_yield() {
     let promoted =
         |age_s| Announcement::parse(&Announcement { cluster: "west".into(), age_s }.to_string()).unwrap();
     assert!(other_site::must_yield(&promoted(50), 60_000));
+    assert!(
+        !other_site::must_yield(&promoted(58), 60_000),
+        "the source may have been stopped just afterward"
+    );
     assert!(!other_site::must_yield(&promoted(70), 60_000), "the source kept running after that promotion");
 }
 
@@ -471,6 +477,6 @@ fn source_reports_a_stopped_link_and_a_promoted_standby_cluster() {
     assert!(codes(&streaming, 31_000).is_empty());
     let announcement = Some(Announcement { cluster: "west".into(), age_s: 5 });
     assert_eq!(codes(&LinkSessions { announcement, ..LinkSessions::default() }, 70_000), ["TAN1300"]);
-    assert_eq!(codes(&none, 75_000), ["TAN1300"]);
+    assert_eq!(codes(&none, 72_000), ["TAN1300"]);
     assert!(codes(&streaming, 90_000).is_empty());
 }

@@ -56,7 +56,8 @@ pub struct FollowArgs {
     /// Rewind this cluster, discarding commits that the source cluster does not have.
     #[arg(long)]
     rewind: bool,
-    /// Proceed even if the source cluster is unreachable or far behind, or this cluster is being promoted.
+    /// Proceed even if the source cluster is unreachable or far behind, or this cluster is being promoted. With
+    /// --rewind, also return from a test promotion.
     #[arg(long)]
     force: bool,
     /// Show what would happen without changing anything.
