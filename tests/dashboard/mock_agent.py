@@ -43,7 +43,9 @@ def backups() -> Json:
 
 
 def verified(host: str) -> Json:
-    first, *others = status(host)["members"]
+    members = status(host)["members"]
+    assert isinstance(members, list)
+    first, *others = members
     return {"members": [first | {"verified_ms": FAILOVER_MS + 5 * HOUR_MS}, *others]}
 
 
