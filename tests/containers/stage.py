@@ -46,5 +46,5 @@ def run_guide(name: str, blocks: slice, commands: Path = COMMANDS) -> None:
         (STAGE / "exported").unlink(missing_ok=True)
     for block in handbook["Page"](CHECKOUT / "docs/handbook" / name).blocks[blocks]:
         printed = run("bash", "-euo", "pipefail", "-c", f'. "$0"\n{block.text}', commands)
-        absent = handbook["missing"](block.shown, printed)
+        absent = handbook["missing"](block.patterns, printed)
         assert absent is None, f"{name}:{block.line} did not print {absent!r}:\n{printed}"
