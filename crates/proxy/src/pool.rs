@@ -67,12 +67,12 @@ use crate::config::Config;
 use crate::config::database::{ReservePool, Retention};
 use crate::config::target::Target;
 use crate::config::timeouts::Timeouts;
+use crate::server::login::TOO_MANY_CONNECTIONS;
 use crate::server::{ConnectError, connect_query, relayed};
 use crate::topology::routing::{RouteRequest, Routing, is_same};
 
 /// The timeout for DISCARD ALL and the `connect_query` that follows it.
 const RESET_TIMEOUT: Duration = Duration::from_secs(5);
-const TOO_MANY_CONNECTIONS: &str = "53300";
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PoolKey {

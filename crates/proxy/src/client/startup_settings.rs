@@ -16,6 +16,7 @@ use crate::pool::login_check::is_rejection;
 use crate::pool::parameter_cache::ServerParameters;
 use crate::pool::pooled::PooledServer;
 use crate::pool::{Pool, open};
+use crate::server::login::TOO_MANY_CONNECTIONS;
 use crate::server::{ConnectError, QueryError};
 
 pub(super) const APPLICATION_NAME: &str = "application_name";
@@ -197,7 +198,7 @@ async fn learn_parameters(
         let address = server.address.clone();
         let parameter = [(DATE_STYLE.as_bytes(), style.as_bytes())];
         let mut direct = open::probe_with(ctx, pool, &address, &parameter).await;
-        if direct.as_ref().is_err_and(|error| error.code == "53300") {
+        if direct.as_ref().is_err_and(|error| error.code == TOO_MANY_CONNECTIONS) {
             // The login takes the place of this connection.
             server.conn.finish().await;
             server.backend.clean = false;

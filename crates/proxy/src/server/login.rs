@@ -3,8 +3,10 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
 
 use os::sync::Mutex;
+use tokio::time::timeout;
 use wire::back::{self, Authentication};
 use wire::front;
 use wire::scram::client::{Binding, Client, Credential};
@@ -21,6 +23,9 @@ use crate::net::buffered::BufferedSocket;
 pub(super) const MESSAGE_BYTES_MAX: u64 = 64 << 10;
 /// The start of the error for an authentication method that the pool cannot satisfy.
 pub(super) const NO_SECRET: &str = "the proxy has no credentials for this user";
+pub const TOO_MANY_CONNECTIONS: &str = "53300";
+/// How long a backend may take to exit after it has refused a login.
+const EXIT_WAIT: Duration = Duration::from_secs(1);
 
 /// The user, database and credential for a server login. The database name and credential are read just
 /// before use, so that the login gets their latest values.
@@ -134,7 +139,13 @@ pub async fn finish(
                 key = back::key_of(&body).map(|(pid, secret)| (pid, secret.to_vec())).unwrap_or_default();
             }
             back::READY => return Ok((reported, key)),
-            back::ERROR => return Err(QueryError::read(&body).refusal()),
+            back::ERROR => {
+                let error = QueryError::read(&body).refusal();
+                if error.code == TOO_MANY_CONNECTIONS {
+                    wait_for_exit(socket).await;
+                }
+                return Err(error);
+            }
             back::NOTICE => {}
             other => {
                 let why = format!("unexpected message type {other} during login");
@@ -142,6 +153,12 @@ pub async fn finish(
             }
         }
     }
+}
+
+/// A refused backend counts toward the connection limits until it exits, and would make the next attempt fail too.
+async fn wait_for_exit(socket: &mut BufferedSocket) {
+    let closed = async { while socket.message(MESSAGE_BYTES_MAX).await.is_ok() {} };
+    let _ = timeout(EXIT_WAIT, closed).await;
 }
 
 async fn authenticate(

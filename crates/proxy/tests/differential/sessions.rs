@@ -140,10 +140,16 @@ fn settings_of_a_login_trigger_reach_every_client(servers: &mut Servers) {
 #[test]
 fn a_partial_date_style_is_completed_at_the_connection_limit() {
     let mut servers = start();
-    let session = |port| Endpoint(port, DATABASE).session("clerk", &["DateStyle=ISO"], &[STATE]);
-    let expected = session(servers.postgres.port);
+    // The proxy asks the server again for each set of parameters, and races with the exit of a refused backend.
+    let session = |port, number: u32| {
+        let parameters = ["DateStyle=ISO", &format!("app.number={number}")];
+        Endpoint(port, DATABASE).session("clerk", &parameters, &[STATE])
+    };
+    let expected = session(servers.postgres.port, 0);
     servers.admin.rows("ALTER ROLE clerk CONNECTION LIMIT 1");
-    assert_eq!(session(servers.proxy_port), expected);
+    for number in 1..=20 {
+        assert_eq!(session(servers.proxy_port, number), expected, "session {number}");
+    }
 }
 
 #[test]
