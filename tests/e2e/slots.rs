@@ -11,6 +11,9 @@ use crate::operations::release;
 use crate::random::Random;
 
 const READ: &str = "SELECT data FROM pg_logical_slot_get_changes('cdc', NULL, NULL)";
+const ADVANCE_SECOND: &str = "SELECT pg_replication_slot_advance(slot_name, pg_current_wal_lsn()) \
+    FROM pg_replication_slots WHERE slot_name = 'tanist_leftover_1'";
+const COPIES: &str = "SELECT count(*) FROM pg_replication_slots WHERE synced AND NOT temporary AND invalidation_reason IS NULL";
 
 /// The row IDs in the output of `test_decoding`.
 fn rows(text: &str) -> BTreeSet<u32> {
@@ -19,9 +22,7 @@ fn rows(text: &str) -> BTreeSet<u32> {
 }
 
 fn has_copy(cluster: &TestCluster, node: &PlannedNode) -> bool {
-    let copy = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc' AND synced AND NOT temporary \
-        AND invalidation_reason IS NULL";
-    try_local_sql(cluster, node, copy).is_ok_and(|n| n == "1")
+    try_local_sql(cluster, node, &format!("{COPIES} AND slot_name = 'cdc'")).is_ok_and(|n| n == "1")
 }
 
 /// Consumes the slot until every standby has a copy. A standby can synchronize a slot only after its consumer
@@ -31,7 +32,10 @@ async fn read_until_copied(cluster: &TestCluster, leader: &PlannedNode, seen: &m
     let copied = || {
         ask("SELECT pg_log_standby_snapshot()");
         seen.extend(rows(&ask(READ)));
-        cluster.stage.plan.data_nodes().all(|n| n.name == leader.name || has_copy(cluster, n))
+        ask(ADVANCE_SECOND);
+        let slots = ask("SELECT count(*) FROM pg_replication_slots WHERE failover");
+        let has_all = |node| try_local_sql(cluster, node, COPIES).is_ok_and(|copies| copies == slots);
+        cluster.stage.plan.data_nodes().all(|n| n.name == leader.name || has_all(n))
     };
     wait_until(copied, "copies of the slot").await;
     cluster.wait_until("no report of a missing copy", |s| s.members.iter().all(|m| m.note.is_empty())).await;
@@ -163,6 +167,10 @@ async fn check_synchronized_slot(cluster: &TestCluster) {
     let mut seen = BTreeSet::new();
     read_until_copied(cluster, &first, &mut seen).await;
     check_delay_suspends_copying(cluster, &first).await;
+    // This slot has the name of its own duplicate, which therefore fails. That must not affect the first slot.
+    ask(
+        "SELECT pg_create_logical_replication_slot('tanist_leftover_1', 'test_decoding', false, false, true)",
+    );
     read_until_copied(cluster, &first, &mut seen).await;
     // The former primary's original slot must be replaced by a synchronized copy.
     // The consumer is stopped meanwhile, and catalog rows that it needs become dead.
@@ -170,7 +178,10 @@ async fn check_synchronized_slot(cluster: &TestCluster) {
     ask("CHECKPOINT");
     cluster.hand_over().await;
     wait_until(|| has_copy(cluster, &first), "a copy on the former primary").await;
+    let log = std::fs::read_to_string(cluster.stage.plan.node_dir(&first).join("tanist.log")).unwrap();
+    assert!(log.contains("\"tanist_leftover_1\" already exists"), "the second duplicate did not fail");
     let leader = cluster.leader().await;
+    local_sql(cluster, &leader, "SELECT pg_drop_replication_slot('tanist_leftover_1')");
     read_until_copied(cluster, &leader, &mut seen).await;
     check_decoding_continues_after_failover(cluster, &leader, seen).await;
     cluster.whole().await;

@@ -30,7 +30,7 @@ const COPIES: &str = "SELECT slot_name FROM pg_replication_slots WHERE synced AN
 const SYNCED: &str = "SELECT slot_name FROM pg_replication_slots WHERE synced AND NOT temporary";
 /// Slots left from when this server was primary: a slot created on a standby cannot have `failover`.
 const LEFTOVERS: &str = "SELECT slot_name FROM pg_replication_slots \
-    WHERE failover AND NOT synced AND NOT active AND pg_is_in_recovery()";
+    WHERE failover AND NOT synced AND NOT active AND pg_is_in_recovery() ORDER BY 1";
 
 /// The slot sync worker sleeps for up to 30 s.
 const REPLACEMENT_LIMIT: Duration = Duration::from_secs(35);
@@ -119,72 +119,57 @@ impl FailoverSlots {
     /// temporary duplicate retains them meanwhile, or the slot of a stopped consumer would never return.
     async fn replace_with_copies(&self, slots: &[&String]) -> Result<()> {
         let sql = SqlConnection::connect(&self.pg.site.dir, self.pg.port()).await?;
-        let may_copy = self.pg.config().may_copy_slots();
-        let mut databases = Vec::new();
+        let mut duplicates = Vec::new();
+        let mut outcome = Ok(());
         for (number, slot) in slots.iter().enumerate() {
             tracing::info!(
                 slot,
                 "dropping a logical slot of this former primary so that it can be synchronized"
             );
-            let name = literal(slot);
-            let database = format!("SELECT database FROM pg_replication_slots WHERE slot_name = {name}");
-            databases.push(sql.value("list its logical slots", &database).await?);
-            let duplicate =
-                format!("SELECT pg_copy_logical_replication_slot({name}, 'tanist_leftover_{number}', true)");
-            if may_copy && let Err(why) = sql.rows("copy a replication slot", &duplicate).await {
-                tracing::warn!(slot, %why, "the slot cannot be synchronized until its consumer advances");
+            let mut duplicate = None;
+            if self.pg.config().may_copy_slots() {
+                match self.duplicate(&sql, slot, format!("tanist_leftover_{number}")).await {
+                    Ok(made) => duplicate = Some(made),
+                    Err(why) => {
+                        tracing::warn!(slot, %why, "the slot cannot be synchronized until its consumer advances");
+                    }
+                }
             }
+            let name = literal(slot);
             let drop_it = format!("SELECT pg_drop_replication_slot({name}) WHERE pg_is_in_recovery()");
-            sql.rows("drop a replication slot", &drop_it).await?;
+            match sql.rows("drop a replication slot", &drop_it).await {
+                Ok(_) => duplicates.extend(duplicate),
+                Err(why) => outcome = Err(why),
+            }
         }
         let began = Instant::now();
-        while may_copy && began.elapsed() < REPLACEMENT_LIMIT {
-            // This fails while the slot sync worker runs, which then does the work. An error drops the temporary
-            // slots of its session, so it needs another.
-            let _ = self
-                .pg
-                .sql()
-                .await?
-                .rows("synchronize its slots", "SELECT pg_sync_replication_slots()")
-                .await;
+        while !duplicates.is_empty() && began.elapsed() < REPLACEMENT_LIMIT {
+            // This fails while the slot sync worker runs, which then does the work.
+            let _ = sql.rows("synchronize its slots", "SELECT pg_sync_replication_slots()").await;
             let copies = sql.column("list its logical slots", COPIES).await?;
-            let lacking: Vec<String> =
-                slots.iter().filter(|slot| !copies.contains(slot)).map(ToString::to_string).collect();
-            if lacking.is_empty() {
+            // The other copies may need the room.
+            duplicates.retain(|duplicate| !copies.contains(&duplicate.original));
+            if sql.value("report its recovery status", "SELECT pg_is_in_recovery()").await? == "f" {
+                for duplicate in &duplicates {
+                    outcome = outcome.and(duplicate.restore().await);
+                }
                 break;
             }
-            if sql.value("report its recovery status", "SELECT pg_is_in_recovery()").await? == "f" {
-                return self.restore_from_duplicates(slots, &databases).await;
-            }
-            *self.unsynced.lock() = lacking;
-            // The other copies may need the room.
-            for (number, _) in slots.iter().enumerate().filter(|(_, slot)| copies.contains(slot)) {
-                let drop_it = format!(
-                    "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
-                     WHERE slot_name = 'tanist_leftover_{number}'"
-                );
-                sql.rows("drop a replication slot", &drop_it).await?;
-            }
+            *self.unsynced.lock() = duplicates.iter().map(|duplicate| duplicate.original.clone()).collect();
             sleep(REPLACEMENT_POLL_INTERVAL).await;
         }
-        Ok(())
+        outcome
     }
 
-    /// Brings back the slots of a server that was promoted before it had their copies. They lose the option `failover`.
-    async fn restore_from_duplicates(&self, slots: &[&String], databases: &[String]) -> Result<()> {
-        for (number, (slot, database)) in slots.iter().zip(databases).enumerate() {
-            let name = literal(slot);
-            let restore = format!(
-                "SELECT pg_copy_logical_replication_slot('tanist_leftover_{number}', {name}, false) \
-                 WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = {name})"
-            );
-            // A copy belongs to the database of the session that makes it.
-            let sql = SqlConnection::connect_to(&self.pg.site.dir, self.pg.port(), database).await?;
-            if !sql.rows("copy a replication slot", &restore).await?.is_empty() {
-                tracing::warn!(slot, "restored a logical slot; set its option failover again");
-            }
-        }
-        Ok(())
+    async fn duplicate(&self, sql: &SqlConnection, slot: &str, name: String) -> Result<Duplicate> {
+        let original = literal(slot);
+        let database = format!("SELECT database FROM pg_replication_slots WHERE slot_name = {original}");
+        let database = sql.value("list its logical slots", &database).await?;
+        // A copy belongs to the database of the session that makes it.
+        let session = SqlConnection::connect_to(&self.pg.site.dir, self.pg.port(), &database).await?;
+        let copy = format!("SELECT pg_copy_logical_replication_slot({original}, '{name}', true)");
+        session.rows("copy a replication slot", &copy).await?;
+        Ok(Duplicate { original: slot.to_string(), name, session })
     }
 
     /// Clears the list of unsynchronized logical slots. Call this if the server is a primary or does not
@@ -195,5 +180,28 @@ impl FailoverSlots {
 
     pub(crate) fn unsynced(&self) -> Vec<String> {
         self.unsynced.lock().clone()
+    }
+}
+
+/// A temporary copy of a slot, which ends when this value is dropped. Each has its own session, because any error
+/// drops all the temporary slots of a session.
+struct Duplicate {
+    original: String,
+    name: String,
+    session: SqlConnection,
+}
+
+impl Duplicate {
+    /// Brings back the slot on a server that was promoted before it had a copy. The slot loses the option `failover`.
+    async fn restore(&self) -> Result<()> {
+        let (name, original) = (&self.name, literal(&self.original));
+        let restore = format!(
+            "SELECT pg_copy_logical_replication_slot('{name}', {original}, false) \
+             WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = {original})"
+        );
+        if !self.session.rows("copy a replication slot", &restore).await?.is_empty() {
+            tracing::warn!(slot = self.original, "restored a logical slot; set its option failover again");
+        }
+        Ok(())
     }
 }
