@@ -53,7 +53,7 @@ impl ActionContext {
     /// Before the promotion in `term`, fails and demotes the cluster if its standby cluster has taken over.
     pub(crate) async fn yield_to_promoted_cluster(&self, term: Term) -> Result<()> {
         let (me, writable_ms) = (self.view.me(), self.shared.inbox.writable_ms.load(Ordering::Relaxed));
-        let own_ms = if writable_ms == 0 { 0 } else { clock::unix_ms().saturating_sub(writable_ms) };
+        let own_ms = clock::unix_ms().saturating_sub(writable_ms);
         let snapshot = self.shared.aged();
         let input = ClusterSnapshot { state: &self.view.state(), reports: &snapshot.reports };
         let Some(outage_ms) = other_site::outage_to_check(input, &me, own_ms) else { return Ok(()) };

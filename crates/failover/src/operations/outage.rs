@@ -30,7 +30,8 @@ pub struct OutageClock {
 }
 
 impl OutageClock {
-    /// `writable_ms` is the value that the last call returned, even before a restart; 0 means never.
+    /// `writable_ms` is the value that the last call returned, even before a restart; 0 means never. A member
+    /// that never saw a write thus reports the longest possible outage, and the other members' measurements count.
     pub fn observe(
         &mut self,
         snapshot: ClusterSnapshot<'_>,
@@ -45,8 +46,10 @@ impl OutageClock {
         let lasted_ms = now_ms.saturating_sub(writable_ms);
         match age_of_writes(snapshot, stalls) {
             Ok(age_ms) => {
-                let was_down = !core::mem::replace(&mut self.has_seen_writes, true) && writable_ms > 0;
-                if was_down || (self.outage.is_some() && self.ended_ms.is_none()) {
+                let was_down = !core::mem::replace(&mut self.has_seen_writes, true);
+                if writable_ms == 0 {
+                    self.outage = None;
+                } else if was_down || (self.outage.is_some() && self.ended_ms.is_none()) {
                     self.outage.get_or_insert_default().lasted_ms = lasted_ms;
                     self.ended_ms = Some(now_ms);
                 }
@@ -55,7 +58,6 @@ impl OutageClock {
                 }
                 now_ms.saturating_sub(age_ms)
             }
-            Err(_) if writable_ms == 0 => 0,
             Err(cause) => {
                 let earlier = self.outage.take().filter(|_| self.ended_ms.take().is_none());
                 let why = earlier.map_or(self.has_seen_writes.then_some(cause), |outage| outage.why);

@@ -4,16 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster::command::{Change, Command, Evidence, Kind, MemberState, StandbyChange, Trigger};
+use cluster::health::Stalls;
 use cluster::lineage::Branch;
 use cluster::recruited::recruited;
 use cluster::report::{Outage, Report, ServerReport, ServerState};
 use cluster::standby_cluster::{
-    Announcement, CommitCount, FollowAction, Follows, LinkSessions, OTHER_SITE_LEVEL, PromotionOrder, Source,
-    SourceEnd, SourceProbe, SourceServer, StandbyNotice, StandbyPhase, WalPoint,
+    Announcement, CommitCount, FollowAction, Follows, FormerSource, LinkSessions, OTHER_SITE_LEVEL,
+    PromotionOrder, Source, SourceEnd, SourceProbe, SourceServer, StandbyNotice, StandbyPhase, WalPoint,
 };
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, ElectionState, Lineage, Lsn, Position, SyncRule, Term, Timeline};
 use failover::forecast::ClusterSnapshot;
+use failover::outage::OutageClock;
 use failover::standby_cluster::forecast;
 use failover::standby_cluster::other_site::{self, OtherSites};
 use failover::{Controller, ControllerEvent, Decision, LocalState, WaitReason, decide};
@@ -460,6 +462,39 @@ fn only_a_promotion_during_a_long_outage_makes_the_source_yield() {
         "the source may have been stopped just afterward"
     );
     assert!(!other_site::must_yield(&promoted(70), 60_000), "the source kept running after that promotion");
+}
+
+#[test]
+fn member_that_never_saw_a_write_leaves_the_measurement_to_the_others() {
+    const NOW_MS: u64 = 1_800_000_000_000;
+    let linked = ClusterState { links: ["tanist_link_west".into()].into(), ..state() };
+    let (mut clock, nobody) = (OutageClock::default(), BTreeMap::new());
+    let silent = ClusterSnapshot { state: &linked, reports: &nobody };
+    assert_eq!(clock.observe(silent, &Stalls::default(), 0, NOW_MS), 0);
+    let new_member =
+        Report { up_ms: 500_000, outage: clock.outage().cloned().map(Box::new), ..Report::first(id("n2")) };
+    let reports = [(node("n2"), (new_member, 0))].into();
+    let snapshot = ClusterSnapshot { state: &linked, reports: &reports };
+    assert_eq!(other_site::outage_to_check(snapshot, &node("n1"), 60_000), Some(60_000));
+    assert_eq!(other_site::outage_to_check(snapshot, &node("n1"), 900), None, "an ordinary failover");
+}
+
+#[test]
+fn promoted_cluster_reports_a_former_source_that_does_not_follow() {
+    let source = Source { cluster: "north".into(), ..Source::default() };
+    let former_source = Some(Box::new(FormerSource { source, promoted_ms: 0 }));
+    let promoted = ClusterState { former_source, ..state() };
+    let codes = |state: &ClusterState, server: &SourceServer, now_ms| {
+        let mut seen = OtherSites::default();
+        seen.observe_former_source(server, at(now_ms));
+        Vec::from_iter(seen.problems(state, at(now_ms), now_ms).into_iter().map(|problem| problem.code))
+    };
+    let demoted = follower();
+    assert!(codes(&promoted, &demoted, 29_000).is_empty(), "a planned switch links the clusters at once");
+    assert_eq!(codes(&promoted, &demoted, 30_000), ["TAN1302"]);
+    let linked = ClusterState { links: ["tanist_link_north".into()].into(), ..promoted.clone() };
+    assert!(codes(&linked, &demoted, 30_000).is_empty());
+    assert_eq!(codes(&promoted, &SourceServer { primary: true, ..SourceServer::default() }, 0), ["TAN1300"]);
 }
 
 #[test]
