@@ -18,11 +18,11 @@ use cluster::state::Phase;
 use cluster::{ClusterState, NodeId, Settings, Timeline};
 use failover::forecast::ALIVE_MS;
 use failover::standby_cluster::forecast::{self, StandbyError};
+use futures_util::future::join_all;
 use host_config::host_port;
 use postgres::secrets::Password;
 use postgres::{roles, split_address};
 use serde::de::DeserializeOwned;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::members::unlogged_rows;
@@ -308,20 +308,11 @@ async fn call_one<T: DeserializeOwned>(api: &ApiState, node: &NodeId, call: Peer
 }
 
 /// Calls all reachable data members, and returns the answers that arrive in time.
-async fn call_all<T: DeserializeOwned + Send + 'static>(
-    api: &ApiState,
-    state: &Arc<ClusterState>,
-    asked: StandbyCall,
-) -> Vec<T> {
-    let (mut all, snapshot) = (JoinSet::new(), api.shared.aged());
+async fn call_all<T: DeserializeOwned>(api: &ApiState, state: &ClusterState, asked: StandbyCall) -> Vec<T> {
+    let snapshot = api.shared.aged();
     let heard = snapshot.reports.values().filter(|(_, age)| *age < ALIVE_MS).map(|(r, _)| &r.member);
-    for id in heard.filter(|id| state.member(id).is_some_and(|m| m.kind == Kind::Data && m.has_membership()))
-    {
-        let (dispatcher, state, node, call) =
-            (api.dispatcher.clone(), state.clone(), id.node.clone(), PeerCall::Standby(asked.clone()));
-        all.spawn(async move {
-            timeout(ANSWER_LIMIT, dispatcher.call_member(&state, &node, &call)).await.ok()?.ok()
-        });
-    }
-    all.join_all().await.into_iter().flatten().collect()
+    let calls = heard
+        .filter(|id| state.member(id).is_some_and(|m| m.kind == Kind::Data && m.has_membership()))
+        .map(|id| call_one(api, &id.node, PeerCall::Standby(asked.clone())));
+    join_all(calls).await.into_iter().flatten().collect()
 }

@@ -72,6 +72,11 @@ fn next_term(s: &mut ClusterState, c: &Command) {
     s.rules.clear();
 }
 
+fn following(source: Source, last_write: Option<WalPoint>) -> Box<Follows> {
+    let stage = StandbyPhase::Following;
+    Box::new(Follows { source, stage, last_write, rewinds_below: Timeline(0), abandons_own: false })
+}
+
 fn begin(s: &mut ClusterState, c: &Command, claim: &Change, source: &Source) -> Result<()> {
     if !matches!(claim, Change::Claim { .. }) {
         return Err(CommandRefusal::NothingToDo("the command does not create a cluster".into()));
@@ -82,14 +87,7 @@ fn begin(s: &mut ClusterState, c: &Command, claim: &Change, source: &Source) -> 
     if let Some(founder) = s.members.get_mut(&c.by) {
         founder.state = MemberState::Clone;
     }
-    let (stage, last_write) = (StandbyPhase::Following, None);
-    s.follows = Some(Box::new(Follows {
-        source: source.clone(),
-        stage,
-        last_write,
-        rewinds_below: Timeline(0),
-        abandons_own: false,
-    }));
+    s.follows = Some(following(source.clone(), None));
     follow(s, c, source, Timeline(0), false)
 }
 
@@ -151,14 +149,7 @@ fn yield_to(s: &mut ClusterState, c: &Command, cluster: &str) -> Result<()> {
     }
     let last_write = Some(WalPoint { timeline: election.parent_tli, lsn: election.base.lsn });
     let source = Source { cluster: cluster.into(), sysid: s.sysid, ..Source::default() };
-    let stage = StandbyPhase::Following;
-    s.follows = Some(Box::new(Follows {
-        source,
-        stage,
-        last_write,
-        rewinds_below: Timeline(0),
-        abandons_own: false,
-    }));
+    s.follows = Some(following(source, last_write));
     s.former_source = None;
     s.links.clear();
     s.members.values_mut().for_each(|m| m.restart = None);
