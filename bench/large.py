@@ -9,6 +9,7 @@ import contextlib
 import json
 import os
 import random
+import shutil
 import signal
 import sys
 import tempfile
@@ -21,7 +22,6 @@ from pathlib import Path
 from typing import Any
 
 import psycopg2
-from backup_stage import make_server_directory
 from failover import read_back
 from machine import machine, say
 from probe import TABLE, answer
@@ -153,7 +153,8 @@ class Cluster:
     def backup(self) -> None:
         """Includes the rolling restart that turns archiving on."""
         repository = Path(self.stage.dir) / "repository"
-        make_server_directory(repository)
+        repository.mkdir(0o700)
+        shutil.chown(repository, "postgres", "postgres")
         self.ask("settings", "set", f"backup.repository={repository}", "backup.verify_interval_s=0")
         # pg_upgrade will lock all tables at once.
         self.ask("settings", "set", f"max_locks_per_transaction={64 + self.size.tables // 100}")
