@@ -44,7 +44,9 @@ def run_guide(name: str, blocks: slice, commands: Path = COMMANDS) -> None:
     handbook = runpy.run_path(str(CHECKOUT / "tools/handbook"))
     if not blocks.start:
         (STAGE / "exported").unlink(missing_ok=True)
-    for block in handbook["Page"](CHECKOUT / "docs/handbook" / name).blocks[blocks]:
-        printed = run("bash", "-euo", "pipefail", "-c", f'. "$0"\n{block.text}', commands)
+    page = handbook["Page"](CHECKOUT / "docs/handbook" / name)
+    for block in page.blocks[blocks]:
+        printed = run("bash", "-euo", "pipefail", "-c", f'. "$0"\n{block.script}', commands)
         absent = handbook["missing"](block.patterns, printed)
         assert absent is None, f"{name}:{block.line} did not print {absent!r}:\n{printed}"
+        handbook["record"](name, page.blocks, block, printed, STAGE)

@@ -7,9 +7,18 @@ PARTS = re.compile(
     r"""^(?P<indent>\ *)(?:
         ```(?P<language>sh|text)\n(?P<fenced>.*?)^\ *```
       | <!--\ (?P<directive>run|expect)\n(?P<hidden>.*?)^\ *-->
+      | <!--\ exit\ (?P<status>[1-9][0-9]*)\ -->$
     )""",
     re.MULTILINE | re.DOTALL | re.VERBOSE,
 )
+# Variables carry over to later blocks, so this one is removed.
+CHECK_STATUS = """
+if [ "${last_status:-0}" != EXPECTED ]; then
+  echo "the last command exited with ${last_status:-0} instead of EXPECTED" >&2
+  exit 1
+fi
+unset last_status
+"""
 
 
 @dataclass
@@ -29,6 +38,15 @@ class Block:
     line: int
     text: str
     outputs: list[Output] = field(default_factory=list)
+    exit_status: int = 0
+    exit_comment_start: int | None = None
+
+    @property
+    def script(self) -> str:
+        """The commands, changed to succeed only if the last one exits with the status that the page expects."""
+        if not self.exit_status:
+            return self.text
+        return f"{self.text.rstrip()} || last_status=$?\n{CHECK_STATUS.replace('EXPECTED', str(self.exit_status))}"
 
     @property
     def patterns(self) -> list[str]:
@@ -48,6 +66,9 @@ def read_blocks(page: str) -> list[Block]:
             blocks.append(Block(line_at(page, part.start()), body))
         elif not blocks:
             continue
+        elif part["status"]:
+            blocks[-1].exit_status = int(part["status"])
+            blocks[-1].exit_comment_start = part.start()
         elif kind == "text" and awaits_sample(blocks[-1], page[: part.start()]):
             blocks[-1].outputs[-1].sample = body
             blocks[-1].outputs[-1].end = part.end()
@@ -59,9 +80,10 @@ def read_blocks(page: str) -> list[Block]:
 def mistakes(page: str) -> list[str]:
     """What is wrong with a page, as far as that can be seen without running it."""
     found = []
-    outputs = [output for block in read_blocks(page) for output in block.outputs]
-    understood = {output.start for output in outputs}
-    for comment in re.finditer(r"^ *<!-- *(expect)", page, re.MULTILINE):
+    blocks = read_blocks(page)
+    outputs = [output for block in blocks for output in block.outputs]
+    understood = {output.start for output in outputs} | {block.exit_comment_start for block in blocks}
+    for comment in re.finditer(r"^ *<!-- *(expect|exit)", page, re.MULTILINE):
         if comment.start() not in understood:
             found.append((comment.start(), f"this '{comment[1]}' comment is malformed or follows no command block"))
     for output in outputs:
