@@ -55,6 +55,8 @@ pub struct Connection<'a> {
     pub target: SessionTarget,
     pub user: &'a str,
     pub database: &'a str,
+    /// The CA certificate on the application's host. With it, the driver requires TLS and verifies the host's name.
+    pub root_certificate: Option<&'a str>,
 }
 
 const LONG_NOTE: &str = "An open connection to a silent host can hang for minutes. Use --proxy or --short-timeouts to limit that.";
@@ -127,8 +129,10 @@ impl Connection<'_> {
         };
         let (hosts, database, user) =
             (self.host_list(), percent_encode(self.database), percent_encode(self.user));
-        let text =
-            format!("jdbc:postgresql://{hosts}/{database}?user={user}{target}&tcpKeepAlive=true&{timeouts}");
+        let tls = self.tls_parameters();
+        let text = format!(
+            "jdbc:postgresql://{hosts}/{database}?user={user}{target}{tls}&tcpKeepAlive=true&{timeouts}"
+        );
         ConnectionString { driver: "jdbc", used_by: "Java, Kotlin, Scala", text, note }
     }
 
@@ -153,7 +157,11 @@ impl Connection<'_> {
             ),
         };
         let (hosts, user, database) = (self.host_list(), ado_net(self.user), ado_net(self.database));
-        let text = format!("Host={hosts};Username={user};Database={database}{target};{timeouts}");
+        let tls = match self.root_certificate {
+            Some(file) => format!(";SSL Mode=VerifyFull;Root Certificate={}", ado_net(file)),
+            None => String::new(),
+        };
+        let text = format!("Host={hosts};Username={user};Database={database}{target}{tls};{timeouts}");
         ConnectionString { driver: "npgsql", used_by: ".NET", text, note }
     }
 
@@ -169,7 +177,14 @@ impl Connection<'_> {
         let hosts = self.host_list().replace('%', "%25");
         let (user, database) = (percent_encode(self.user), percent_encode(self.database));
         let seconds = if self.timeouts == Timeouts::Bulk { 10 } else { 2 };
-        format!("postgresql://{user}@{hosts}/{database}?{target}connect_timeout={seconds}")
+        let tls = self.tls_parameters();
+        format!("postgresql://{user}@{hosts}/{database}?{target}connect_timeout={seconds}{tls}")
+    }
+
+    /// The URI parameters for TLS, which libpq, pgJDBC and pgx share.
+    fn tls_parameters(&self) -> String {
+        let Some(file) = self.root_certificate else { return String::new() };
+        format!("&sslmode=verify-full&sslrootcert={}", percent_encode(file).replace("%2F", "/"))
     }
 
     /// The parameters with which the driver chooses a server.
@@ -211,6 +226,7 @@ mod tests {
             target,
             user: "shop app",
             database: "shop",
+            root_certificate: None,
         }
     }
 
@@ -224,6 +240,17 @@ mod tests {
             assert_eq!(jdbc.text.contains("socketTimeout"), !is_bulk);
             assert_eq!(jdbc.text.contains(HEARTBEATS), is_proxy && !is_bulk);
         }
+    }
+
+    #[test]
+    fn root_certificate_makes_every_driver_verify_the_host() {
+        let [libpq, jdbc, npgsql, pgx] =
+            Connection { root_certificate: Some("/etc/a&b;/ca.crt"), ..direct(&[]) }.strings();
+        for uri in [libpq.text, jdbc.text, pgx.text] {
+            assert!(uri.contains("&sslmode=verify-full&sslrootcert=/etc/a%26b%3B/ca.crt"), "{uri}");
+        }
+        assert!(npgsql.text.contains(r#";SSL Mode=VerifyFull;Root Certificate="/etc/a&b;/ca.crt";"#));
+        assert!(direct(&[]).strings().iter().all(|s| !s.text.to_lowercase().contains("ssl")));
     }
 
     #[test]

@@ -34,6 +34,9 @@ pub struct Args {
     /// Prefer a standby, and use the primary if none is available.
     #[arg(long)]
     read: bool,
+    /// Require TLS and verify the server (verify-full) with this CA certificate on the application's host.
+    #[arg(long, value_name = "FILE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    sslrootcert: Option<String>,
     /// Print the connection string for this driver only [default: all drivers].
     #[arg(long, value_parser = ["libpq", "jdbc", "npgsql", "pgx"])]
     driver: Option<String>,
@@ -51,11 +54,14 @@ pub async fn text(client: &Client, args: &Args, json: bool) -> Result<String> {
         target: if args.read { SessionTarget::Read } else { SessionTarget::Write },
         user: &args.user,
         database: &args.database,
+        root_certificate: args.sslrootcert.as_deref(),
     };
     let mut chosen = Vec::from(connection.strings());
     chosen.retain(|s| args.driver.as_ref().is_none_or(|driver| driver == s.driver));
     if chosen.iter().any(|s| s.text.contains(char::is_control)) {
-        return Err(unwritable("Npgsql has no escape for the control character in --user or --database"));
+        return Err(unwritable(
+            "Npgsql has no escape for the control character in --user, --database or --sslrootcert",
+        ));
     }
     let comment =
         |s: &ConnectionString| format!("# {}: {}\n# {}", s.driver, s.used_by, s.note.replace('\n', "\n# "));
