@@ -502,7 +502,7 @@ fn set_timing(timing: &mut Timing, name: &str, value: &str) -> Result<(), String
         let ms = u32::try_from(ms).map_err(|_| wrong("the duration is too large".to_string()))?;
         all.insert(constant.to_string(), Value::Integer(ms.into()));
     }
-    *timing = all.try_into().map_err(|e: toml::de::Error| e.message().to_string())?;
+    *timing = all.try_into().map_err(|e: toml::de::Error| text_file::without_values(e.message()))?;
     Ok(())
 }
 

@@ -76,12 +76,42 @@ pub fn toml_error(text: &str, error: &toml::de::Error) -> String {
     }
 }
 
-/// Removes the quoted input value from a serde error message.
+/// Removes the quoted input value from a serde error message, and replaces the names of Rust's types.
 #[must_use]
 pub fn without_values(message: &str) -> String {
     match message.rsplit_once(", expected ") {
-        Some((found, expected)) if found.starts_with("invalid ") => format!("expected {expected}"),
+        Some((found, expected)) if found.starts_with("invalid ") => {
+            // JSON errors end with their position.
+            let (kind, position) = expected.split_at(expected.find(" at line ").unwrap_or(expected.len()));
+            format!("expected {}{position}", plain_name(kind))
+        }
+        // The parser takes `yes` for a string without quotes, although the key may need a Boolean value.
+        _ if message.starts_with("string values must be quoted") => {
+            "expected true, false, a number or a quoted string".to_string()
+        }
+        _ if message.contains("did not match any variant of untagged enum") => {
+            "the value has none of the accepted forms".to_string()
+        }
         _ => message.to_string(),
+    }
+}
+
+fn plain_name(kind: &str) -> &str {
+    match kind {
+        "u8" => "a whole number from 0 to 255",
+        "u16" => "a whole number from 0 to 65535",
+        "u32" => "a whole number from 0 to 4294967295",
+        "u64" | "usize" => "a whole number that is not negative",
+        "i8" | "i16" | "i32" | "i64" | "isize" => "a whole number",
+        "f32" | "f64" => "a number",
+        "a boolean" => "true or false",
+        "a sequence" => "a list",
+        "path string" => "a path",
+        "a map" => "a set of keys and values",
+        _ if kind.starts_with("a nonzero ") => "a whole number above 0",
+        _ if kind.starts_with("struct ") => "a set of keys and values",
+        _ if kind.contains("enum ") || kind.starts_with("variant ") => "one of the documented names",
+        _ => kind,
     }
 }
 
@@ -110,6 +140,28 @@ mod tests {
         for text in ["\ncommand = 'put --key hunter2'", "\ncommand = [hunter2]", "\ncommand = \"hunter2"] {
             let said = toml_error(text, &toml::from_str::<Hooks>(text).unwrap_err());
             assert!(said.starts_with("line 2: command: ") && !said.contains("hunter2"), "{said}");
+        }
+    }
+
+    #[test]
+    fn errors_name_no_rust_type() {
+        #[derive(Debug, Default, serde::Deserialize)]
+        #[serde(default)]
+        struct Settings {
+            _port: u16,
+            _wait: f64,
+            _tls: bool,
+            _inner: Option<Box<Settings>>,
+        }
+        for (text, expected) in [
+            ("_port = 70000", "a whole number from 0 to 65535"),
+            ("_wait = '5min'", "a number"),
+            ("_tls = 'yes'", "true or false"),
+            ("_tls = yes", "true, false, a number or a quoted string"),
+            ("_inner = 1", "a set of keys and values"),
+        ] {
+            let said = toml_error(text, &toml::from_str::<Settings>(text).unwrap_err());
+            assert!(said.ends_with(&format!(": expected {expected}")), "{said}");
         }
     }
 

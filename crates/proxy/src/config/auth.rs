@@ -77,7 +77,8 @@ pub fn userlist(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
         unquote(rest.trim_start().strip_prefix('"')?, '"')
     }
     let mut users = BTreeMap::new();
-    for (number, raw) in (1..).zip(bytes.split(|byte| *byte == b'\n')) {
+    let line_end = if bytes.contains(&b'\n') { b'\n' } else { b'\r' };
+    for (number, raw) in (1..).zip(bytes.split(|byte| *byte == line_end)) {
         let text = String::from_utf8_lossy(raw);
         let line = text.trim();
         if line.is_empty() || line.starts_with(';') || line.starts_with('#') {
@@ -98,6 +99,14 @@ pub fn userlist(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
 #[cfg(test)]
 mod tests {
     use crate::config::Config;
+
+    #[test]
+    fn user_list_may_have_any_line_ends() {
+        for end in ["\n", "\r\n", "\r"] {
+            let text = ["; users", r#""a" "1""#, r#""b" "2""#].join(end);
+            assert_eq!(super::userlist(text.as_bytes()).unwrap().len(), 2, "{end:?}");
+        }
+    }
 
     #[test]
     fn unusable_authentication_settings_are_refused() {
