@@ -32,6 +32,7 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     }
     if args.check {
         host_setup::preflight::check(&config)?;
+        warn_of_unusable_urls(&config);
         return Ok(ExitCode::SUCCESS);
     }
     logging::configure("guard", &config.log);
@@ -99,4 +100,14 @@ fn own_program() -> Result<PathBuf> {
     let name = std::env::args_os().next().map(PathBuf::from);
     let given = name.filter(|p| p.is_absolute() && p.is_file());
     Ok(given.map_or_else(std::env::current_exe, Ok)?)
+}
+
+/// These are not errors, because the agent runs without them and reads the files again for each message.
+fn warn_of_unusable_urls(config: &HostConfig) {
+    let Some(section) = &config.notifications else { return };
+    for file in section.webhook_url_file.iter().chain(&section.ping_url_file) {
+        if let Err(why) = api::client::Webhook::read(file) {
+            eprintln!("warning: TAN0793: notifications cannot be sent: {why}");
+        }
+    }
 }

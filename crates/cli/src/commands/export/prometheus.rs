@@ -64,6 +64,8 @@ fn scrape(status: &Status, groups: &[TargetGroup]) -> String {
             one_line(&status.cluster)
         ),
         "# Alerting rules: tanist export prometheus --alerts".to_string(),
+        "# If the hosts set api.read_token_file, add to the agents' job: authorization: { credentials_file: FILE }"
+            .to_string(),
     ];
     let local = |address: &str| address.starts_with("127.") || address.starts_with("[::1]");
     for m in status.members.iter().filter(|m| local(&m.api) && !m.postgres.is_empty() && !local(&m.postgres))
