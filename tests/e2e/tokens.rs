@@ -76,6 +76,9 @@ fn a_token_permits_its_role_until_it_is_revoked_and_is_named_in_the_records() {
         try_every_route(&node, &bearer(&admin), &others);
         assert_eq!(status("POST /v1/reload", &sessions[0].replace("X-Tanist", "Other")), 403);
         assert_eq!(status("POST /v1/reload", &sessions[0]), 200);
+        let cancel = |kind: &str| status(&format!("DELETE /v1/operations/{kind}"), &bearer(&operate));
+        assert_eq!(["switchover", "restart", "ca-rotation"].map(cancel), [200, 200, 401]);
+        assert_ne!(cancel("verification"), 401);
 
         tanist(&cluster, &["token", "revoke", "cron"]);
         create("cron", "operate").unwrap();

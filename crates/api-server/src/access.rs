@@ -39,6 +39,9 @@ const READS: [&str; 5] = ["/metrics", "/cluster", "/history", "/config", "/patro
 
 /// The routes outside `/v1` that the role `operate` may change.
 const OPERATIONS: [&str; 3] = ["/switchover", "/restart", "/reload"];
+/// The operations that the role `operate` may start, and therefore cancel.
+const CANCELLATIONS: [&str; 3] =
+    ["/v1/operations/switchover", "/v1/operations/restart", "/v1/operations/verification"];
 /// The reads that show secrets to an administrator.
 const SECRET_READS: [&str; 2] = ["/v1/settings", "/config"];
 
@@ -162,6 +165,7 @@ impl AccessPolicy {
         let given = PresentedToken::of(headers);
         let session = self.tokens.sessions(headers).into_iter().next().map(|session| session.caller);
         let access = match Endpoint::find(request.method().as_str(), route) {
+            Some(_) if CANCELLATIONS.contains(&route) => AccessRole::Operator,
             Some(endpoint) => endpoint.access,
             None if reads && (is_dashboard || READS.contains(&route)) => AccessRole::Reader,
             None if OPERATIONS.contains(&route) => AccessRole::Operator,
