@@ -8,5 +8,6 @@ pub mod fan_out;
 mod hba;
 pub(crate) mod listener;
 pub(crate) mod relay;
+mod statements;
 mod storage;
 mod verifier;

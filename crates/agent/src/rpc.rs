@@ -176,6 +176,8 @@ pub enum VerifyCall {
 pub enum ClientsCall {
     /// Returns the matching sessions of the receiver's server, as a list of `ClientSession`.
     Sessions(ClientFilter),
+    /// Returns the `Costliest` statements of the receiver's server.
+    Costliest,
     /// Asks the receiver's proxies, except those that have `answered`. Returns a list of `ProxyOutcome`.
     Proxies { question: ClientQuestion, answered: Vec<ProxyId> },
     /// Terminates these backends, and waits until they have exited.

@@ -6,11 +6,12 @@ import { answers, button, buttons, close, open, refusal } from "./sheet.js";
 import { exact, seconds, sentence } from "./words.js";
 
 const NO_ANSWER = { what: "The agent did not respond, so the outcome of the request is unknown", do: "Check the cluster status before you retry" };
+const READ_ONLY = { what: "This token has the role read", do: "Use one with the role operate or admin" };
 const HEADERS = { "content-type": "application/json", "x-tanist": "dashboard" };
 
 export async function ask(method, path, body) {
   const sent = { method, headers: HEADERS, body: method === "GET" ? undefined : JSON.stringify(body ?? null) };
-  const answer = await fetch(path, sent).catch(() => null);
+  const answer = await fetch(`.${path}`, sent).catch(() => null);
   const said = await answer?.json().catch(() => null);
   if (!answer || !said) throw NO_ANSWER;
   if (!answer.ok) throw said;
@@ -21,22 +22,23 @@ export async function ask(method, path, body) {
 export async function allowed(state, then) {
   if (state.from) return elsewhere(state);
   const session = await ask("GET", "/v1/session").catch(() => null);
-  if (session?.until_ms) return then();
+  if (session?.may_operate) return then();
   const token = el("input", { type: "password", id: "token", autocomplete: "current-password", required: true, spellcheck: "false" });
   const wrong = el("div");
   const submit = async (event) => {
     event.preventDefault();
     try {
-      await ask("POST", "/v1/session", { token: token.value });
+      const opened = await ask("POST", "/v1/session", { token: token.value });
+      if (!opened.may_operate) throw READ_ONLY;
       then();
     } catch (problem) {
       wrong.replaceChildren(refusal(problem));
       token.select();
     }
   };
-  const where = "Changes require the cluster token, which is in the file named by token_file in each host’s configuration. The browser does not store the token. The session expires after 12 hours.";
+  const where = "This requires a token with the role operate or admin, from “tanist token create”. The cluster’s token, in each host’s token_file, also works. The browser does not store the token. The session expires after 12 hours.";
   open(
-    "Enter the cluster token",
+    "Enter a token",
     el("p", {}, where),
     el("form", { submit }, el("label", { for: "token" }, "Token"), token, wrong, buttons(el("button", { type: "submit", class: "first" }, "Continue"), button("Cancel", close))),
   );
@@ -156,6 +158,7 @@ export function pause(state) {
 }
 
 const KEYS = [
+  ["a", "Show blockers, transactions and costly statements"],
   ["s", "Switch over"],
   ["p", "Pause or resume automatic failover"],
   ["m", "Start or end maintenance of a member"],
@@ -175,5 +178,5 @@ export function keys() {
 export function nameActions(state) {
   say(by("pause"), state.status?.paused ? "Resume failover" : "Pause failover");
   // They are for servers of our own.
-  for (const id of ["switchover", "maintain"]) by(id).hidden = Boolean(state.status?.rds);
+  for (const id of ["activity", "switchover", "maintain"]) by(id).hidden = Boolean(state.status?.rds);
 }

@@ -2,6 +2,7 @@
 // nothing, and shows nothing that no agent said.
 
 import { follow, keys, nameActions, pause, switchover } from "./actions.js";
+import { activity } from "./activity.js";
 import { drawAnswers } from "./answers.js";
 import { drawCharts, layCharts } from "./charts.js";
 import { by, say } from "./dom.js";
@@ -142,6 +143,7 @@ function turn(by_terms) {
 }
 
 const KEYS = {
+  a: () => activity(state),
   s: () => switchover(state),
   p: () => pause(state),
   m: () => maintenance(state),
@@ -162,6 +164,7 @@ document.addEventListener("keydown", (event) => {
   event.preventDefault();
   KEYS[event.key]();
 });
+by("activity").addEventListener("click", () => state.status && activity(state));
 by("switchover").addEventListener("click", () => state.status && switchover(state));
 by("pause").addEventListener("click", () => state.status && pause(state));
 by("maintain").addEventListener("click", () => state.status && maintenance(state));

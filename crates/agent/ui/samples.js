@@ -130,7 +130,7 @@ function mergeHistories(now) {
 export async function loadRecorded(home, members, now, redraw) {
   const others = members.filter((m) => m.api && m.name !== home && m.state !== "unreachable");
   for (const name of [home, ...others.map((m) => m.name)]) {
-    const request = fetch(`/v1/members/${name}/vitals/history`, { signal: AbortSignal.timeout(LOAD_TIMEOUT_MS) });
+    const request = fetch(`v1/members/${name}/vitals/history`, { signal: AbortSignal.timeout(LOAD_TIMEOUT_MS) });
     const history = await request.then((answer) => answer.json()).catch(() => null);
     if (!history?.windows?.length) continue;
     histories.set(name, history.windows);

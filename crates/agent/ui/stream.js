@@ -17,7 +17,7 @@ export function watch({ heard, lost }) {
     line.home = address === null;
     line.live = false;
     line.at = performance.now();
-    const source = new EventSource(`${line.home ? "" : `${location.protocol}//${address}`}/v1/events`);
+    const source = new EventSource(`${line.home ? "." : `${location.protocol}//${address}`}/v1/events`);
     for (const name of EVENTS) {
       source.addEventListener(name, (event) => {
         if (source !== line.source) return;
@@ -43,7 +43,7 @@ export function watch({ heard, lost }) {
   // A page from another member can't ask its own agent for more than whether it is there.
   async function lookHome() {
     line.asked = performance.now();
-    const answer = await fetch("/v1/session", { signal: AbortSignal.timeout(CONNECT_MS) }).catch(() => null);
+    const answer = await fetch("v1/session", { signal: AbortSignal.timeout(CONNECT_MS) }).catch(() => null);
     if (answer?.ok && !line.home) {
       line.next = 0;
       connect(null);

@@ -17,13 +17,9 @@ use agent::base::clock;
 pub fn issue(key: &[u8; 32], until_ms: u64, lifetime: Duration, is_tls: bool) -> String {
     let value = format!("{until_ms}.{}", sign(key, &until_ms.to_string()));
     let secure = if is_tls { "; Secure" } else { "" };
-    // Browsers send a cookie to every port of a host. `Path=/v1` keeps this one out of requests to other
-    // services at `/`.
-    format!(
-        "{}={value}; Max-Age={}; Path=/v1; HttpOnly; SameSite=Strict{secure}",
-        name(key),
-        lifetime.as_secs()
-    )
+    // Browsers send a cookie to every port of a host. Without `Path`, this one applies to the directory of the
+    // login request, which is `/v1` below any prefix, and so stays out of requests to other services at `/`.
+    format!("{}={value}; Max-Age={}; HttpOnly; SameSite=Strict{secure}", name(key), lifetime.as_secs())
 }
 
 /// The expiry time of the session cookie in `headers`, if there is a valid one.

@@ -31,6 +31,7 @@ const FILES: &[Asset] = &[
     file!("mark.svg", "image/svg+xml"),
     file!("app.js", SCRIPT),
     file!("actions.js", SCRIPT),
+    file!("activity.js", SCRIPT),
     file!("answers.js", SCRIPT),
     file!("charts.js", SCRIPT),
     file!("dom.js", SCRIPT),
@@ -129,7 +130,7 @@ mod tests {
         let page = std::str::from_utf8(PAGE.bytes).unwrap();
         let text = |f: &Asset| String::from_utf8_lossy(f.bytes).into_owned();
         let scripts: String = FILES.iter().filter(|f| f.kind == SCRIPT).map(text).collect();
-        let named = page.split("\"/ui/").skip(1).chain(scripts.split("from \"./").skip(1));
+        let named = page.split("\"ui/").skip(1).chain(scripts.split("from \"./").skip(1));
         for name in named.filter_map(|rest| rest.split('"').next()) {
             assert!(FILES.iter().any(|f| f.name == name), "{name} is not in the binary");
         }

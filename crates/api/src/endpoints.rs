@@ -236,7 +236,7 @@ endpoints! {
     cancel_plan: DELETE "/v1/plans/{id}" [id] -> CommandOutcome { access: Operator };
     /// Returns the latest cluster-wide operation of each kind.
     list_operations: GET "/v1/operations" -> OperationList { access: Reader };
-    /// Cancels the running operation of this kind.
+    /// Cancels the running operation of this kind. The role `operate` may cancel a switchover, restart or verification.
     cancel_operation: DELETE "/v1/operations/{kind}" [kind] -> CommandOutcome { over_rds: true };
     /// Forces a new state store after a permanent loss of quorum.
     new_store: POST "/v1/store/new" (NewStoreBody) -> CommandOutcome { waits: false };
@@ -304,7 +304,9 @@ endpoints! {
 
     /// Returns the matching clients of all proxies, and the matching direct sessions.
     search_clients: POST "/v1/clients/search" (ClientFilter) -> ClientList { access: Operator, over_rds: true, waits: false, is_slow: true };
-    /// Disconnects those clients and sessions. At least one field of the filter is required.
+    /// Returns the oldest 100 open transactions as the servers see them, the root blockers and the costliest statements.
+    show_activity: GET "/v1/activity" -> ClientList { access: Operator, waits: false, is_slow: true };
+    /// Disconnects the matching clients and sessions. At least one field of the filter is required.
     disconnect_clients: POST "/v1/clients/disconnect" (ClientFilter) -> ClientList { access: Operator, over_rds: true, waits: false, is_slow: true };
     /// Forgets the routers of a `tanist steer` that was stopped for good.
     forget_routers: DELETE "/v1/routers/{name}" [name] -> CommandOutcome { access: Operator, over_rds: true };
@@ -358,6 +360,9 @@ pub struct LoginBody {
 pub struct DashboardSession {
     /// Expiry time in Unix milliseconds; null if not logged in.
     pub until_ms: Option<u64>,
+    /// Whether the session's token has the role `operate` or `admin`.
+    #[serde(default)]
+    pub may_operate: bool,
 }
 
 #[cfg(test)]

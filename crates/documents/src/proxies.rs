@@ -2,6 +2,7 @@
 //!
 //! It is sent as JSON, so that other versions can ignore unknown fields.
 
+pub mod activity;
 pub mod clients;
 
 use schemars::JsonSchema;

@@ -29,12 +29,13 @@ const BLOCKED_LOGIN_LIMIT: Duration = Duration::from_secs(300);
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 
 /// Options that override the server's defaults in every session. For example, standbys reject `serializable`,
-/// and the periodic queries would flood a statement log.
+/// and the periodic queries would flood a statement log and `pg_stat_statements`.
 const OPTIONS: &str = "-c search_path=pg_catalog -c client_min_messages=error \
     -c default_transaction_isolation=read\\ committed \
     -c role=none -c session_replication_role=replica \
     -c standard_conforming_strings=on -c jit=off \
-    -c log_statement=none -c log_duration=off -c log_min_duration_statement=-1 -c log_disconnections=off";
+    -c log_statement=none -c log_duration=off -c log_min_duration_statement=-1 -c log_disconnections=off \
+    -c pg_stat_statements.track=none";
 
 /// Connection options that exempt the agent's sessions from settings that could make them block or fail.
 const EXEMPTIONS: &str = "-c synchronous_commit=local -c lock_timeout=2s -c default_transaction_read_only=off \

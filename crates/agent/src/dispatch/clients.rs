@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::proxies::ProxyStatus;
-use api::proxies::clients::{
-    ClientFilter, ClientQuestion, ClientSession, ProxyClients, ServerProcess, SessionWork,
-};
+use api::proxies::activity::{Costliest, SessionWork};
+use api::proxies::clients::{ClientFilter, ClientQuestion, ClientSession, ProxyClients, ServerProcess};
 use futures_util::future::join_all;
 use host_config::HostConfig;
 use itertools::Itertools as _;
@@ -17,6 +16,7 @@ use postgres::roles::{SUPERUSER, is_link_role};
 use postgres::sql::{SqlConnection, read, text};
 use tokio::time::{Instant, sleep};
 
+use super::statements::{self, STATEMENT};
 use super::verifier::OWN_ROLES;
 use crate::base::context::AgentContext;
 use crate::base::paths;
@@ -33,6 +33,7 @@ pub type ProxyOutcome = (ProxyId, Result<ProxyClients, String>);
 pub(super) async fn answer(context: Arc<AgentContext>, call: ClientsCall) -> CallResult {
     match call {
         ClientsCall::Sessions(filter) => to_answer(sessions(&context.config, &filter).await?),
+        ClientsCall::Costliest => to_answer(costliest(&context.config).await?),
         ClientsCall::Terminate(pids) => terminate(&context.config, &pids).await,
         ClientsCall::Proxies { question, answered } => {
             let subscribers = context.shared.subscribers.get().ok_or("the agent is starting")?;
@@ -41,24 +42,36 @@ pub(super) async fn answer(context: Arc<AgentContext>, call: ClientsCall) -> Cal
     }
 }
 
-async fn connect(config: &HostConfig) -> Result<SqlConnection, String> {
-    let port = config.postgres.as_ref().ok_or("the member has no server")?.port;
+/// The directory and port of the member's server; `None` if it has none, or if that is stopped.
+fn running_server(config: &HostConfig) -> Result<Option<(NodeDir, u16)>, String> {
+    let Some(postgres) = &config.postgres else { return Ok(None) };
     let dir = paths::server_dir(config).map_err(|why| why.to_string())?;
-    SqlConnection::connect(&dir, port).await.map_err(|why| why.to_string())
+    if matches!(dir.pgdata().join("postmaster.pid").try_exists(), Ok(false)) {
+        return Ok(None);
+    }
+    Ok(Some((dir, postgres.port)))
+}
+
+async fn connect(config: &HostConfig) -> Result<Option<SqlConnection>, String> {
+    let Some((dir, port)) = running_server(config)? else { return Ok(None) };
+    SqlConnection::connect(&dir, port).await.map(Some).map_err(|why| why.to_string())
+}
+
+async fn costliest(config: &HostConfig) -> Result<Costliest, String> {
+    let Some((dir, port)) = running_server(config)? else { return Ok(Costliest::default()) };
+    statements::costliest(config.name.as_str(), &dir, port).await.map_err(|why| why.to_string())
 }
 
 async fn sessions(config: &HostConfig, filter: &ClientFilter) -> Result<Vec<ClientSession>, String> {
-    let is_stopped = |dir: NodeDir| matches!(dir.pgdata().join("postmaster.pid").try_exists(), Ok(false));
-    if config.postgres.is_none() || paths::server_dir(config).is_ok_and(is_stopped) {
-        return Ok(Vec::new());
-    }
-    let query = "SELECT pid, usename, datname, host(client_addr), client_port, application_name, state, \
-        abs(extract(epoch FROM now() - xact_start))::int8 AS age_s, \
+    let Some(sql) = connect(config).await? else { return Ok(Vec::new()) };
+    let query = format!(
+        "SELECT pid, usename, datname, host(client_addr), client_port, application_name, state, \
+        abs(extract(epoch FROM now() - xact_start))::int8 AS age_s, {STATEMENT}, \
         CASE WHEN state = 'active' THEN wait_event_type || ':' || wait_event END AS wait, \
         CASE WHEN wait_event_type = 'Lock' THEN array_to_string(pg_blocking_pids(pid), ' ') END AS blockers \
-        FROM pg_stat_activity WHERE backend_type IN ('client backend', 'walsender') AND usesysid IS NOT NULL";
-    let rows =
-        connect(config).await?.rows("list the sessions", query).await.map_err(|why| why.to_string())?;
+        FROM pg_stat_activity WHERE backend_type IN ('client backend', 'walsender') AND usesysid IS NOT NULL"
+    );
+    let rows = sql.rows("list the sessions", &query).await.map_err(|why| why.to_string())?;
     let mut sessions = Vec::new();
     for row in &rows {
         let column = |name| text(row, name).unwrap_or_default().to_string();
@@ -75,6 +88,7 @@ async fn sessions(config: &HostConfig, filter: &ClientFilter) -> Result<Vec<Clie
                 age_s,
                 wait: read(row, "wait"),
                 blocked_by: column("blockers").split(' ').flat_map(str::parse).unique().collect(),
+                statement: statements::decode(text(row, "statement")),
             }),
             ..ClientSession::default()
         };
@@ -91,7 +105,7 @@ fn is_internal(ClientSession { role, address, .. }: &ClientSession) -> bool {
 }
 
 async fn terminate(config: &HostConfig, pids: &[u32]) -> CallResult {
-    let sql = connect(config).await?;
+    let Some(sql) = connect(config).await? else { return to_answer(true) };
     let query = format!(
         "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid = ANY ('{{{}}}') \
          AND backend_type IN ('client backend', 'walsender')",

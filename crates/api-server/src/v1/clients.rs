@@ -1,4 +1,4 @@
-//! `/v1/clients`: the clients of all proxies and servers. It needs no quorum.
+//! `/v1/clients` and `/v1/activity`: the clients of all proxies and servers, and their work. They need no quorum.
 //!
 //! The servers are asked before the proxies, so that a pooled connection which opens in between is not taken for a direct
 //! session.
@@ -7,6 +7,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::endpoints::AccessRole;
+use api::proxies::activity::{Costliest, SessionWork, root_blockers};
 use api::proxies::clients::{
     ClientAction, ClientFilter, ClientList, ClientQuestion, ClientSession, ProxyClients, ServerProcess,
     UnreachableHost,
@@ -22,8 +24,34 @@ use agent::base::requester;
 use agent::dispatch::clients::ProxyOutcome;
 use agent::rpc::{ClientsCall, PeerCall, ProxyId};
 
+/// The most transactions that `/v1/activity` lists.
+const TRANSACTIONS_MAX: usize = 100;
+
 pub(crate) async fn search_clients(api: ApiState, request: Request<ClientFilter>) -> HttpResult<ClientList> {
-    Ok(Survey::new(&api, ClientAction::List, request.body()?)?.run().await)
+    let filter: ClientFilter = request.body()?;
+    let is_unfiltered = filter == ClientFilter::default();
+    let survey = Survey::new(&api, ClientAction::List, filter)?;
+    let costliest = async { if is_unfiltered { costliest(&api).await } else { Costliest::default() } };
+    let (list, costliest) = tokio::join!(survey.run(), costliest);
+    Ok(for_caller(ClientList { costliest, ..list }, &request))
+}
+
+/// This asks no proxy, so that its cost does not depend on the number of idle clients.
+pub(crate) async fn show_activity(api: ApiState, request: Request) -> HttpResult<ClientList> {
+    let mut survey = Survey::new(&api, ClientAction::List, ClientFilter::default())?;
+    let (mut clients, costliest) = tokio::join!(survey.sessions(), costliest(&api));
+    clients.retain(|session| session.work.is_some());
+    clients.sort_by_key(|session| Reverse(session.work.as_ref().map(|work| work.age_s)));
+    let mut list = ClientList {
+        omitted: clients.len().saturating_sub(TRANSACTIONS_MAX),
+        blockers: root_blockers(&works(&clients)),
+        unreachable: survey.unreachable_members(),
+        clients,
+        costliest,
+    };
+    list.put_blockers_first();
+    list.clients.truncate(TRANSACTIONS_MAX);
+    Ok(for_caller(list, &request))
 }
 
 pub(crate) async fn disconnect_clients(
@@ -44,7 +72,48 @@ pub(crate) async fn disconnect_clients(
             submit(&api, Change::ClientsDisconnected { filter: format!("clients of {filter}"), count }).await;
         list
     });
-    task.await.map_err(|why| conflict("TAN0860", &why.to_string(), "Repeat the request"))
+    let list = task.await.map_err(|why| conflict("TAN0860", &why.to_string(), "Repeat the request"))?;
+    Ok(for_caller(ClientList { blockers: Vec::new(), ..list }, &request))
+}
+
+fn for_caller<B>(mut list: ClientList, request: &Request<B>) -> ClientList {
+    if request.head.extensions.get() != Some(&AccessRole::Admin) {
+        list.hide_statements();
+    }
+    list
+}
+
+fn works(sessions: &[ClientSession]) -> BTreeMap<ServerProcess, SessionWork> {
+    sessions.iter().filter_map(|one| one.backend.clone().zip(one.work.clone())).collect()
+}
+
+async fn costliest(api: &ApiState) -> Costliest {
+    let mut all = Costliest::default();
+    for (node, outcome) in call_members(api, &api.shared.state(), |_| Some(ClientsCall::Costliest)).await {
+        match outcome {
+            Ok(answer) => all.merge(answer),
+            Err(why) => all.note = Some(format!("Could not read the costliest statements of {node}: {why}")),
+        }
+    }
+    all
+}
+
+async fn call_members<T: DeserializeOwned>(
+    api: &ApiState,
+    state: &ClusterState,
+    call_for: impl Fn(&NodeId) -> Option<ClientsCall>,
+) -> Vec<(NodeId, Result<T, String>)> {
+    let mut calls = Vec::new();
+    for (node, member) in &state.members {
+        if member.has_membership()
+            && let Some(call) = call_for(node)
+        {
+            calls.push(async move {
+                (node.clone(), api.dispatcher.call_member(state, node, &PeerCall::Clients(call)).await)
+            });
+        }
+    }
+    join_all(calls).await
 }
 
 struct Survey {
@@ -76,11 +145,10 @@ impl Survey {
     }
 
     async fn run(mut self) -> ClientList {
-        let call = ClientsCall::Sessions(self.question.filter.clone());
-        let sessions = self.call_members::<Vec<ClientSession>>(|_| Some(call.clone())).await.concat();
-        let works: BTreeMap<_, _> =
-            sessions.iter().filter_map(|one| one.backend.clone().zip(one.work.clone())).collect();
-        let mut list = ClientList::default();
+        let mut sessions = self.sessions().await;
+        let works = works(&sessions);
+        sessions.retain(|one| self.question.filter.matches(&one.role, &one.database, one.address));
+        let mut list = ClientList { blockers: root_blockers(&works), ..ClientList::default() };
         let mut pooled = BTreeSet::new();
         let mut to_terminate = BTreeSet::new();
         for (ProxyId { name, .. }, outcome) in self.ask_proxies().await {
@@ -117,15 +185,25 @@ impl Survey {
         if self.question.action == ClientAction::Disconnect {
             self.terminate(&to_terminate).await;
         }
-        for (node, error) in self.failures {
-            list.unreachable.push(UnreachableHost { kind: "member".into(), name: node.to_string(), error });
-        }
-        let roots = list.root_blockers();
-        list.clients.sort_by_cached_key(|one| {
-            let blocked = one.backend.as_ref().and_then(|process| roots.get(process)).copied();
-            (Reverse(blocked), one.role.clone(), one.database.clone(), one.address)
-        });
+        list.unreachable.extend(self.unreachable_members());
+        list.clients.sort_by_cached_key(|one| (one.role.clone(), one.database.clone(), one.address));
+        list.put_blockers_first();
         list
+    }
+
+    /// The sessions of all servers. The filter is not applied, because a blocker may not match it.
+    async fn sessions(&mut self) -> Vec<ClientSession> {
+        let call_for = |_: &NodeId| Some(ClientsCall::Sessions(ClientFilter::default()));
+        self.call_members::<Vec<ClientSession>>(call_for).await.concat()
+    }
+
+    fn unreachable_members(self) -> Vec<UnreachableHost> {
+        let unreachable = |(node, error): (NodeId, String)| UnreachableHost {
+            kind: "member".into(),
+            name: node.to_string(),
+            error,
+        };
+        self.failures.into_iter().map(unreachable).collect()
     }
 
     /// Every proxy subscribes to every agent, so the other members usually have nobody left to ask.
@@ -165,18 +243,7 @@ impl Survey {
         &mut self,
         call_for: impl Fn(&NodeId) -> Option<ClientsCall>,
     ) -> Vec<T> {
-        let Self { api, state, .. } = &*self;
-        let mut calls = Vec::new();
-        for (node, member) in &state.members {
-            if member.has_membership()
-                && let Some(call) = call_for(node)
-            {
-                calls.push(async move {
-                    (node.clone(), api.dispatcher.call_member(state, node, &PeerCall::Clients(call)).await)
-                });
-            }
-        }
-        let outcomes = join_all(calls).await;
+        let outcomes = call_members(&self.api, &self.state, call_for).await;
         let mut answers = Vec::new();
         for (node, outcome) in outcomes {
             match outcome {

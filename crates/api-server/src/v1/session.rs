@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::endpoints::{DashboardSession, LoginBody};
+use api::endpoints::{AccessRole, DashboardSession, LoginBody};
 use api::requests::CommandOutcome;
 use axum::Json;
 use axum::http::{HeaderMap, StatusCode, header};
@@ -17,8 +17,10 @@ use agent::base::clock;
 pub const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
 pub(crate) async fn show_session(api: ApiState, request: Request) -> HttpResult<DashboardSession> {
+    let session = api.tokens().sessions(&request.head.headers).into_iter().next();
     Ok(DashboardSession {
-        until_ms: api.tokens().sessions(&request.head.headers).first().map(|session| session.until_ms),
+        until_ms: session.as_ref().map(|session| session.until_ms),
+        may_operate: session.is_some_and(|session| session.caller.role() >= AccessRole::Operator),
     })
 }
 
@@ -32,7 +34,7 @@ pub(crate) async fn log_in(
         bad_request("invalid request body", "Send {\"token\": \"…\"}")
     })?;
     let Some(caller) = api.tokens().identify(&asked.token) else {
-        let advice = "Use the token in the file that the token_file setting names on any member";
+        let advice = "Use a token from 'tanist token create', or the one in the file that token_file names on any member";
         let what = "the token is not valid for this cluster";
         return Err(problem(StatusCode::UNAUTHORIZED, "TAN0652", what, advice));
     };
@@ -44,7 +46,7 @@ pub(crate) async fn log_in(
     let cookie = cookie::issue(&key, until, SESSION_LIFETIME, is_tls);
     Ok(with_cookies(
         removals(&api, &request.head.headers).into_iter().chain([cookie]),
-        DashboardSession { until_ms: Some(until) },
+        DashboardSession { until_ms: Some(until), may_operate: caller.role() >= AccessRole::Operator },
     ))
 }
 

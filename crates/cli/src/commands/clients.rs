@@ -4,14 +4,12 @@ use std::process::ExitCode;
 
 use anyhow::{Result, anyhow, bail};
 use api::endpoints;
-use api::proxies::clients::{ClientFilter, ClientList, ClientSession, ServerProcess, UnreachableHost};
-use api::units::span;
+use api::proxies::clients::{ClientFilter, ClientList, ClientSession, UnreachableHost};
 use itertools::Itertools as _;
 
 use crate::globals::Globals;
 use crate::output;
-
-const FOUND: &str = "Found";
+use crate::output::activity::{WORK_HEADING, costliest, printable, work_cells};
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -46,7 +44,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = globals.client()?;
     let Some(Command::Disconnect) = args.command else {
         let list = client.call(endpoints::search_clients(&filter)).await?;
-        return output::finish(globals.json, &list, &describe(&list, FOUND));
+        return output::finish(globals.json, &list, &describe(&list, "Found"));
     };
     if filter == ClientFilter::default() {
         bail!("TAN0616: no clients are selected. Use --role, --database or --address");
@@ -66,19 +64,8 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 fn describe(list: &ClientList, verb: &str) -> String {
     let mut lines = Vec::new();
     if !list.clients.is_empty() {
-        let heading = [
-            "role",
-            "database",
-            "address",
-            "application",
-            "proxy",
-            "state",
-            "pin",
-            "server process",
-            "age",
-            "wait",
-        ];
-        let mut rows = vec![heading.map(String::from).to_vec()];
+        let heading = ["role", "database", "address", "application", "proxy", "state", "pin"];
+        let mut rows = vec![heading.into_iter().chain(WORK_HEADING).map(String::from).collect()];
         rows.extend(list.clients.iter().map(row));
         lines.push(output::table(&rows));
     }
@@ -88,15 +75,13 @@ fn describe(list: &ClientList, verb: &str) -> String {
         (count, 0) => format!("{verb} {count} clients."),
         (count, omitted) => format!("{verb} {count} clients, of which {omitted} are not listed."),
     });
-    for (ServerProcess { server, pid }, count) in list.root_blockers().into_iter().filter(|_| verb == FOUND) {
-        let sessions = if count == 1 { "1 session".into() } else { format!("{count} sessions") };
-        lines.push(match pid {
-            0 => format!("A prepared transaction on {server} blocks {sessions}. See pg_prepared_xacts there."),
-            _ => format!("Process {pid} on {server} blocks {sessions}. To end it, run there: SELECT pg_terminate_backend({pid})"),
-        });
-    }
+    lines.extend(list.blockers.iter().map(|blocker| blocker.words.clone()));
     for UnreachableHost { kind, name, error } in &list.unreachable {
         lines.push(format!("No result from {kind} {name}: {}", printable(error)));
+    }
+    let costliest = costliest(&list.costliest);
+    if !costliest.is_empty() {
+        lines.push(format!("\n{}", costliest.join("\n")));
     }
     lines.join("\n")
 }
@@ -104,33 +89,9 @@ fn describe(list: &ClientList, verb: &str) -> String {
 fn row(client: &ClientSession) -> Vec<String> {
     let address = client.address.map_or("[local]".into(), |address| address.to_string());
     let proxy = client.proxy.as_deref().unwrap_or("(direct)");
-    let process = client
-        .backend
-        .as_ref()
-        .map_or(String::new(), |process| format!("{} on {}", process.pid, process.server));
-    let age = client.work.as_ref().map(|work| span(work.age_s * 1000)).unwrap_or_default();
-    let mut wait = client.work.as_ref().and_then(|work| work.wait.clone()).unwrap_or_default();
-    if let Some(work) = client.work.as_ref().filter(|work| !work.blocked_by.is_empty()) {
-        wait += &format!(", blocked by {}", work.blocked_by.iter().take(3).join(" "));
-    }
-    let cells: [&str; 10] = [
-        &client.role,
-        &client.database,
-        &address,
-        &client.application,
-        proxy,
-        &client.state,
-        &client.pins.join(", "),
-        &process,
-        &age,
-        &wait,
-    ];
-    cells.map(printable).to_vec()
-}
-
-/// Clients choose these names, so they must not control the terminal.
-fn printable(text: &str) -> String {
-    text.chars()
-        .map(|c| if "\\'\"".contains(c) { c.to_string() } else { c.escape_debug().to_string() })
-        .collect()
+    let pins = client.pins.join(", ");
+    let cells: [&str; 7] =
+        [&client.role, &client.database, &address, &client.application, proxy, &client.state, &pins];
+    let work = work_cells(client);
+    cells.into_iter().chain(work.iter().map(String::as_str)).map(printable).collect()
 }

@@ -1,5 +1,6 @@
 //! What commands print: lines on stdout, tables, times and the summary of a status.
 
+pub mod activity;
 mod clock;
 pub mod summary;
 pub mod terminal;

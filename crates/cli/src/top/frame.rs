@@ -12,7 +12,7 @@ use ratatui::widgets::Widget;
 
 use super::line::{ACCENT, ALARM, FAINT, LineExt, PLAIN, STRONG, paragraph, styled};
 use super::state::TopState;
-use super::{events, metrics, servers};
+use super::{activity, events, metrics, servers};
 use crate::output::summary;
 
 /// Smallest window that shows anything.
@@ -77,11 +77,19 @@ fn body(
     lines.extend(blank());
     lines.extend(servers::table(state, status, width, compaction));
     lines.extend(blank());
-    let metrics = if state.help { Vec::new() } else { metrics::measures(state, width, compaction) };
+    let metrics = if state.help || state.activity.is_some() {
+        Vec::new()
+    } else {
+        metrics::measures(state, width, compaction)
+    };
     let left = room.checked_sub(lines.len() + metrics.len() + usize::from(compaction == 0));
     let left =
         if compaction < COMPACTION_MAX { left.filter(|l| *l >= EVENTS_WANTED)? } else { left.unwrap_or(0) };
-    let mut middle = if state.help { help() } else { events::rows(state, width, left) };
+    let mut middle = match &state.activity {
+        _ if state.help => help(),
+        Some(activity) => activity::rows(activity, width, left),
+        None => events::rows(state, width, left),
+    };
     middle.resize(left, Line::default());
     lines.extend(middle);
     lines.extend(blank());
@@ -164,9 +172,15 @@ fn footer(state: &TopState, width: usize) -> Vec<Line<'static>> {
     let keys: &[(&str, &str)] = match (&state.prompt, state.help) {
         (Some(_), _) => &[("y", "confirm"), ("any other key", "cancel")],
         (None, true) => &[("?", "back"), ("q", "quit")],
-        (None, false) => {
-            &[("q", "quit"), ("up/down", "history"), ("s", "switch over"), ("p", pause), ("?", "help")]
-        }
+        (None, false) if state.activity.is_some() => &[("q", "quit"), ("a", "back"), ("?", "help")],
+        (None, false) => &[
+            ("q", "quit"),
+            ("up/down", "history"),
+            ("a", "activity"),
+            ("s", "switch over"),
+            ("p", pause),
+            ("?", "help"),
+        ],
     };
     let add = |line: Line<'static>, (key, action): &(&str, &str)| {
         line.append(&format!(" {key}"), ACCENT).append(&format!(" {action} "), FAINT)
@@ -176,8 +190,9 @@ fn footer(state: &TopState, width: usize) -> Vec<Line<'static>> {
 }
 
 fn help() -> Vec<Line<'static>> {
-    const ROWS: [(&str, &str); 10] = [
+    const ROWS: [(&str, &str); 11] = [
         ("up, down, PgUp, PgDn", "scroll the history; Home returns to the newest"),
+        ("a", "show blockers, transactions and costly statements"),
         ("s", "preview a switchover, then confirm it"),
         ("p", "pause or resume automatic failover, after confirmation"),
         ("q, Esc, Ctrl-C", "quit without affecting the cluster"),

@@ -3,6 +3,7 @@
 //! `poll` queries the agents, `frame` draws the `TopState` into a ratatui buffer as a pure function, and
 //! `screen` owns the terminal and sends it what changed. `run` is the event loop.
 
+mod activity;
 mod events;
 mod frame;
 mod line;
@@ -16,4 +17,4 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use run::{once, run};
+pub use run::{Section, once, run};

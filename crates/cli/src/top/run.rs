@@ -10,8 +10,10 @@ use api::requests::SwitchoverBody;
 use api::{Client, endpoints};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
+use super::activity::{self, Activity};
 use super::frame::{frame, text};
 use super::poll::{POLL_INTERVAL, PollResult, Poller};
 use super::screen::{self, Key, Screen};
@@ -25,6 +27,13 @@ const PAGE: usize = 8;
 const MESSAGE_MS: u64 = 8_000;
 /// The capacity of the reply queue. Normally only one request is pending.
 const REPLIES_MAX: usize = 4;
+
+/// What is shown below the members at first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Section {
+    History,
+    Activity,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum KeyAction {
@@ -41,22 +50,29 @@ enum ActionReply {
 }
 
 /// Runs the interactive dashboard until the user quits.
-pub async fn run(client: Client) -> Result<ExitCode> {
+pub async fn run(client: Client, section: Section) -> Result<ExitCode> {
     if !screen::is_interactive() {
         bail!(
             "TAN0020: 'tanist top' requires an interactive terminal. Use 'tanist top --once' to print one frame as text"
         );
     }
     let state = TopState::new(Clock::local(), screen::is_ascii_only());
-    let mut top = Top { client, state, pending: None, message_ms: 0, replies: mpsc::channel(REPLIES_MAX) };
+    let replies = mpsc::channel(REPLIES_MAX);
+    let mut top = Top { client, state, pending: None, message_ms: 0, replies, activity: JoinSet::new() };
+    if section == Section::Activity {
+        top.toggle_activity();
+    }
     top.event_loop(&mut Screen::take()?).await?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Prints one frame as text. It polls twice, because rates need two samples.
-pub async fn once(client: Client, json: bool) -> Result<ExitCode> {
+pub async fn once(client: Client, section: Section, json: bool) -> Result<ExitCode> {
     let mut state = TopState::new(Clock::local(), screen::is_ascii_only());
     state.keys = false;
+    if section == Section::Activity {
+        state.activity = Some(Ok(client.call(endpoints::show_activity()).await?));
+    }
     let mut poller = Poller::new(client);
     let first = poller.round().await;
     let measures = !first.vitals.is_empty();
@@ -72,8 +88,11 @@ pub async fn once(client: Client, json: bool) -> Result<ExitCode> {
     if json {
         let vitals: Vec<_> =
             state.status.iter().flat_map(|s| &s.members).filter_map(|m| state.rates.of(&m.name)).collect();
-        let document =
+        let mut document =
             serde_json::json!({ "status": state.status, "history": state.events, "vitals": vitals });
+        if let Some(Ok(activity)) = &state.activity {
+            document["activity"] = serde_json::to_value(activity)?;
+        }
         output::print(&document.to_string());
         return Ok(ExitCode::SUCCESS);
     }
@@ -108,6 +127,8 @@ struct Top {
     /// When the current message was first shown, in Unix milliseconds.
     message_ms: u64,
     replies: (mpsc::Sender<ActionReply>, mpsc::Receiver<ActionReply>),
+    /// The pending request for the activity, while that is shown.
+    activity: JoinSet<Activity>,
 }
 
 impl Top {
@@ -137,6 +158,10 @@ impl Top {
                 },
                 Some(round) = rounds.recv() => apply_poll(&mut self.state, round),
                 Some(reply) = self.replies.1.recv() => self.on_reply(reply),
+                Some(Ok(activity)) = self.activity.join_next() => {
+                    self.state.activity = Some(activity);
+                    self.activity.spawn(activity::fetch_again(self.client.clone()));
+                }
                 _ = second.tick() => {}
                 _ = terminate.recv() => return Ok(()),
                 _ = hangup.recv() => return Ok(()),
@@ -157,6 +182,7 @@ impl Top {
             (Key::Escape, None) if self.state.help => self.state.help = false,
             (Key::Escape | Key::Letter('q'), None) => return false,
             (Key::Letter('?' | 'h'), None) => self.state.help = !self.state.help,
+            (Key::Letter('a'), None) => self.toggle_activity(),
             (Key::Letter('s'), None) => self.send_request(KeyAction::Switchover, true),
             (Key::Letter('p'), None) if paused => {
                 self.show_prompt(KeyAction::Resume, "Automatic failover will be resumed.")
@@ -176,6 +202,16 @@ impl Top {
         }
         self.state.scroll = self.state.scroll.min(self.state.history().count().saturating_sub(1));
         true
+    }
+
+    fn toggle_activity(&mut self) {
+        // This cancels the pending request.
+        self.activity = JoinSet::new();
+        if self.state.activity.take().is_none() {
+            self.state.activity = Some(Err("Asking the servers.".into()));
+            let client = self.client.clone();
+            self.activity.spawn(async move { activity::fetch(&client).await });
+        }
     }
 
     fn show_message(&mut self, what: &str) {

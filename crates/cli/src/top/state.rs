@@ -4,6 +4,7 @@ use api::Status;
 use api::history::HistoryEntry;
 use api::requests::DrillProgress;
 
+use super::activity::Activity;
 use super::rates::Rates;
 use crate::output::Clock;
 
@@ -21,6 +22,8 @@ pub struct TopState {
     pub error: String,
     /// The cluster's history, oldest first.
     pub events: Vec<HistoryEntry>,
+    /// If present, it is shown instead of the history.
+    pub activity: Option<Activity>,
     pub rates: Rates,
     pub drill: Option<DrillProgress>,
     /// The number of newest events that are scrolled out of view.
@@ -45,6 +48,7 @@ impl TopState {
             status: None,
             error: "Connecting to the agents.".to_string(),
             events: Vec::new(),
+            activity: None,
             rates: Rates::default(),
             drill: None,
             scroll: 0,

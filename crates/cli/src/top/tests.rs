@@ -78,6 +78,29 @@ fn every_size_shows_the_headline_and_keys() {
 }
 
 #[test]
+fn activity_shows_the_root_blocker_first_and_statements_as_text() {
+    let session = |pid, blocked_by: &[u32], statement: &str| {
+        let work = serde_json::json!({ "age_s": 75, "blocked_by": blocked_by, "statement": statement });
+        serde_json::json!({ "role": "shop", "backend": { "server": "n2", "pid": pid }, "work": work })
+    };
+    let list = serde_json::json!({
+        "clients": [session(7, &[], "TABLE \"\u{1b}[2J\""), session(8, &[7], "DROP TABLE t")],
+        "omitted": 0,
+        "unreachable": [],
+        "blockers": [{ "process": { "server": "n2", "pid": 7 }, "sessions": 1, "words": "Process 7 blocks" }],
+        "costliest": { "statements": [{ "calls": 12, "total_ms": 3000, "query_id": "-41" }] },
+    });
+    let mut state = state(healthy());
+    state.activity = Some(Ok(serde_json::from_value(list).unwrap()));
+    let said = drawn(&state, 80, 24);
+    let places =
+        ["Process 7 blocks", r#"TABLE "\u{1b}[2J""#, "blocked by 7", "DROP TABLE t", "(queryid -41)"]
+            .map(|part| said.find(part).unwrap_or_else(|| panic!("no {part} in\n{said}")));
+    assert!(places.is_sorted(), "{said}");
+    drawn(&state, 40, 8);
+}
+
+#[test]
 fn stale_frame_shows_the_last_response_time() {
     let mut state = state(healthy());
     state.updated_ms = AT - STALE_MS - 1_000;

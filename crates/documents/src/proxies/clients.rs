@@ -1,6 +1,5 @@
 //! The bodies of `/v1/clients`, and the question about its clients that a proxy gets from an agent.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
@@ -8,6 +7,9 @@ use ipnet::IpNet;
 use itertools::Itertools as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+pub use super::activity::ServerProcess;
+use super::activity::{Costliest, RootBlocker, SessionWork};
 
 /// The most clients that one proxy lists.
 pub const LISTED_MAX: usize = 10_000;
@@ -26,7 +28,7 @@ pub struct ClientFilter {
 }
 
 /// The clients that were found or disconnected.
-#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ClientList {
     /// At most 10,000 clients of each proxy, and the direct sessions.
     pub clients: Vec<ClientSession>,
@@ -34,6 +36,12 @@ pub struct ClientList {
     pub omitted: usize,
     /// The proxies and members that may have other matching clients.
     pub unreachable: Vec<UnreachableHost>,
+    /// The processes at the head of a queue for locks, whatever the filter.
+    #[serde(default)]
+    pub blockers: Vec<RootBlocker>,
+    /// The costliest statements, if `pg_stat_statements` is loaded and the request has no filter.
+    #[serde(default)]
+    pub costliest: Costliest,
 }
 
 /// A client of a proxy, or a direct session on a server.
@@ -58,55 +66,6 @@ pub struct ClientSession {
     pub backend: Option<ServerProcess>,
     /// What the server process is doing; null between transactions.
     pub work: Option<SessionWork>,
-}
-
-/// The open transaction of a server process.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct SessionWork {
-    /// Seconds since the transaction began.
-    pub age_s: u64,
-    /// The wait event of a running statement, such as `Lock:relation`.
-    pub wait: Option<String>,
-    /// The processes on the same server whose locks it waits for; 0 is a prepared transaction.
-    pub blocked_by: Vec<u32>,
-}
-
-impl ClientList {
-    /// The processes that block others and wait for no listed one, each with the number of sessions behind it.
-    #[must_use]
-    pub fn root_blockers(&self) -> BTreeMap<ServerProcess, usize> {
-        let mut waiters: BTreeMap<ServerProcess, Vec<&ServerProcess>> = BTreeMap::new();
-        for (process, work) in
-            self.clients.iter().filter_map(|one| one.backend.as_ref().zip(one.work.as_ref()))
-        {
-            for &pid in &work.blocked_by {
-                waiters.entry(ServerProcess { pid, ..process.clone() }).or_default().push(process);
-            }
-        }
-        let waiting: BTreeSet<&ServerProcess> = waiters.values().flatten().copied().collect();
-        let count_behind = |root: &ServerProcess| {
-            let (mut seen, mut open) = (BTreeSet::new(), vec![root]);
-            while let Some(next) = open.pop() {
-                open.extend(waiters.get(next).into_iter().flatten().filter(|waiter| seen.insert(**waiter)));
-            }
-            seen.len()
-        };
-        waiters
-            .keys()
-            .filter(|one| !waiting.contains(one))
-            .map(|root| (root.clone(), count_behind(root)))
-            .collect()
-    }
-}
-
-/// A PostgreSQL backend.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-pub struct ServerProcess {
-    /// The member's name, or else the server's address.
-    pub server: String,
-    /// Process ID.
-    pub pid: u32,
 }
 
 /// A proxy or a member that did not complete a request.
@@ -143,6 +102,26 @@ pub struct ProxyClients {
     pub pooled: Vec<ServerProcess>,
     /// The backends of disconnected clients. They may still run a statement, and serve nobody else.
     pub abandoned: Vec<ServerProcess>,
+}
+
+impl ClientList {
+    /// Removes the text of statements, which can contain passwords and users' data.
+    pub fn hide_statements(&mut self) {
+        for work in self.clients.iter_mut().filter_map(|client| client.work.as_mut()) {
+            work.statement = None;
+        }
+        for costly in &mut self.costliest.statements {
+            costly.statement = None;
+        }
+    }
+
+    /// Moves the root blockers to the front, and keeps the order of the other clients.
+    pub fn put_blockers_first(&mut self) {
+        self.clients.sort_by_cached_key(|client| {
+            let is_client = |blocker: &RootBlocker| client.backend.as_ref() == Some(&blocker.process);
+            self.blockers.iter().position(is_client).unwrap_or(usize::MAX)
+        });
+    }
 }
 
 impl ClientQuestion {
