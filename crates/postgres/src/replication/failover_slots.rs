@@ -130,6 +130,11 @@ impl FailoverSlots {
             if self.pg.config().may_copy_slots() {
                 match self.duplicate(&sql, slot, format!("tanist_leftover_{number}")).await {
                     Ok(made) => duplicate = Some(made),
+                    // The next round tries again.
+                    Err(why) if is_passing(&why) => {
+                        outcome = Err(why);
+                        continue;
+                    }
                     Err(why) => {
                         tracing::warn!(slot, %why, "the slot cannot be synchronized until its consumer advances");
                     }
@@ -144,21 +149,35 @@ impl FailoverSlots {
         }
         let began = Instant::now();
         while !duplicates.is_empty() && began.elapsed() < REPLACEMENT_LIMIT {
-            // This fails while the slot sync worker runs, which then does the work.
-            let _ = sql.rows("synchronize its slots", "SELECT pg_sync_replication_slots()").await;
-            let copies = sql.column("list its logical slots", COPIES).await?;
-            // The other copies may need the room.
-            duplicates.retain(|duplicate| !copies.contains(&duplicate.original));
-            if sql.value("report its recovery status", "SELECT pg_is_in_recovery()").await? == "f" {
-                for duplicate in &duplicates {
-                    outcome = outcome.and(duplicate.restore().await);
-                }
-                break;
+            // A failure must not end the wait, because the duplicates are all that is left of the slots.
+            if let Err(why) = self.advance(&mut duplicates).await {
+                tracing::debug!(%why, "could not check the copies of logical slots");
             }
-            *self.unsynced.lock() = duplicates.iter().map(|duplicate| duplicate.original.clone()).collect();
             sleep(REPLACEMENT_POLL_INTERVAL).await;
         }
         outcome
+    }
+
+    /// Synchronizes the slots, and removes the duplicates that are no longer needed.
+    async fn advance(&self, duplicates: &mut Vec<Duplicate>) -> Result<()> {
+        duplicates.retain(|duplicate| !duplicate.session.is_closed());
+        // This fails while the slot sync worker runs, which then does the work. It has its own connection, because
+        // it hangs if the primary is lost.
+        let _ =
+            self.pg.sql().await?.rows("synchronize its slots", "SELECT pg_sync_replication_slots()").await;
+        let sql = self.pg.sql().await?;
+        let copies = sql.column("list its logical slots", COPIES).await?;
+        // The other copies may need the room.
+        duplicates.retain(|duplicate| !copies.contains(&duplicate.original));
+        if sql.value("report its recovery status", "SELECT pg_is_in_recovery()").await? == "f" {
+            for duplicate in duplicates.drain(..) {
+                if let Err(why) = duplicate.restore().await {
+                    tracing::warn!(slot = duplicate.original, %why, "could not restore a logical slot");
+                }
+            }
+        }
+        *self.unsynced.lock() = duplicates.iter().map(|duplicate| duplicate.original.clone()).collect();
+        Ok(())
     }
 
     async fn duplicate(&self, sql: &SqlConnection, slot: &str, name: String) -> Result<Duplicate> {
@@ -180,6 +199,14 @@ impl FailoverSlots {
 
     pub(crate) fn unsynced(&self) -> Vec<String> {
         self.unsynced.lock().clone()
+    }
+}
+
+/// Whether the server is slow, or has no connection left (SQLSTATE 53300).
+fn is_passing(error: &Error) -> bool {
+    match error {
+        Error::Sql { sqlstate, .. } => sqlstate == "53300",
+        _ => matches!(error, Error::Hung { .. }),
     }
 }
 
