@@ -246,7 +246,8 @@ impl Client {
             Ok(Ok(socket)) => return Ok((agent, socket)),
             Ok(Err(ConnectError::Unreachable)) | Err(_) => return Err(None),
             Ok(Err(ConnectError::NoTls)) => {
-                "the agent offers only plain HTTP, as older versions do".to_string()
+                "the agent offers only plain HTTP. Either it is still waiting to create or join its cluster, and \
+                 the log on that host says why, or it is an older version".to_string()
             }
             Ok(Err(ConnectError::Untrusted(why))) => why,
         };

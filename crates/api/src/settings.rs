@@ -328,9 +328,7 @@ pub fn from_text_over(text: &str, now: &Settings) -> Result<Settings, String> {
     if let Some(Value::Table(timing)) = table.get_mut("timing") {
         typed.extend(take_strings(timing, "timing."));
     }
-    let rest = Value::Table(table)
-        .try_into()
-        .map_err(|e: toml::de::Error| text_file::without_values(e.message()))?;
+    let rest = Value::Table(table).try_into().map_err(|e| text_file::table_error(&e))?;
     let mut settings = Settings { proxy, backup, ..rest };
     typed.iter().try_for_each(|(name, value)| set(&mut settings, name, value))?;
     if let Some(value) = detection {

@@ -177,7 +177,7 @@ fn backup<'de, D: Deserializer<'de>>(from: D) -> Result<BackupSettings, D::Error
     if let Some(key) = table.keys().find(|key| !known.contains_key(key.as_str())) {
         return Err(D::Error::custom(format!("unknown field `{key}`")));
     }
-    table.try_into::<BackupSettings>().map_err(D::Error::custom)
+    table.try_into::<BackupSettings>().map_err(|e| D::Error::custom(text_file::table_error(&e)))
 }
 
 /// Reads parameters in the form in which the cluster stores them: lowercase names and string values.

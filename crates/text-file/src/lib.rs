@@ -76,6 +76,14 @@ pub fn toml_error(text: &str, error: &toml::de::Error) -> String {
     }
 }
 
+/// Describes an error in a TOML table that was built in memory, by its key.
+#[must_use]
+pub fn table_error(error: &toml::de::Error) -> String {
+    let whole = error.to_string();
+    let key = whole.strip_prefix(error.message()).unwrap_or_default();
+    format!("{} {}", without_values(error.message().trim()), key.trim()).trim().replace('\n', " ")
+}
+
 /// Removes the quoted input value from a serde error message, and replaces the names of Rust's types.
 #[must_use]
 pub fn without_values(message: &str) -> String {
@@ -106,6 +114,7 @@ fn plain_name(kind: &str) -> &str {
         "f32" | "f64" => "a number",
         "a boolean" => "true or false",
         "a sequence" => "a list",
+        "string only" => "a string",
         "path string" => "a path",
         "a map" => "a set of keys and values",
         _ if kind.starts_with("a nonzero ") => "a whole number above 0",
@@ -163,6 +172,8 @@ mod tests {
             let said = toml_error(text, &toml::from_str::<Settings>(text).unwrap_err());
             assert!(said.ends_with(&format!(": expected {expected}")), "{said}");
         }
+        let error = toml::toml! { _wait = "hunter2" }.try_into::<Settings>().unwrap_err();
+        assert_eq!(table_error(&error), "expected a number in `_wait`");
     }
 
     #[test]

@@ -263,7 +263,7 @@ fn to_table(keys: &serde_json::Value) -> Result<Table, String> {
 }
 
 fn convert<T: DeserializeOwned>(table: Table) -> Result<T, String> {
-    table.try_into::<T>().map_err(|e| e.to_string().trim().replace('\n', " "))
+    table.try_into::<T>().map_err(|e| text_file::table_error(&e))
 }
 
 #[cfg(test)]

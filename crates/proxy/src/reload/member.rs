@@ -226,7 +226,7 @@ fn combine(host: Table, lines: &ProxySettings) -> Result<Config, String> {
     let all = merge(host, lines)?;
     let text = all.to_string();
     // Deserialize the table first: its errors name the key, not a line of the generated text.
-    all.try_into::<Config>().map_err(|e| e.to_string().trim().replace('\n', " "))?;
+    all.try_into::<Config>().map_err(|e| text_file::table_error(&e))?;
     let config = Config::parse(&text, Path::new("")).map_err(reason)?;
     if let Some(path) = files(&config).find(|path| !path.is_absolute()) {
         return Err(format!("'{}' must be an absolute path", path.display()));
