@@ -43,6 +43,8 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
+          # The Cargo guide installs from this repository, which must not be shallow.
+          fetch-depth: 0
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v3
         with:
