@@ -1,5 +1,6 @@
 //! One member's part of `tanist clients`: the sessions of its server, and the proxies that are subscribed to it.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,6 @@ use futures_util::future::join_all;
 use host_config::HostConfig;
 use itertools::Itertools as _;
 use peers::{Principal, Subscriber, Subscribers};
-use postgres::layout::NodeDir;
 use postgres::roles::{SUPERUSER, is_link_role};
 use postgres::sql::{SqlConnection, read, text};
 use tokio::time::{Instant, sleep};
@@ -42,24 +42,19 @@ pub(super) async fn answer(context: Arc<AgentContext>, call: ClientsCall) -> Cal
     }
 }
 
-/// The directory and port of the member's server; `None` if it has none, or if that is stopped.
-fn running_server(config: &HostConfig) -> Result<Option<(NodeDir, u16)>, String> {
+/// `None` if the member has no server, or if that is stopped.
+async fn connect(config: &HostConfig) -> Result<Option<SqlConnection>, String> {
     let Some(postgres) = &config.postgres else { return Ok(None) };
     let dir = paths::server_dir(config).map_err(|why| why.to_string())?;
     if matches!(dir.pgdata().join("postmaster.pid").try_exists(), Ok(false)) {
         return Ok(None);
     }
-    Ok(Some((dir, postgres.port)))
-}
-
-async fn connect(config: &HostConfig) -> Result<Option<SqlConnection>, String> {
-    let Some((dir, port)) = running_server(config)? else { return Ok(None) };
-    SqlConnection::connect(&dir, port).await.map(Some).map_err(|why| why.to_string())
+    SqlConnection::connect(&dir, postgres.port).await.map(Some).map_err(|why| why.to_string())
 }
 
 async fn costliest(config: &HostConfig) -> Result<Costliest, String> {
-    let Some((dir, port)) = running_server(config)? else { return Ok(Costliest::default()) };
-    statements::costliest(config.name.as_str(), &dir, port).await.map_err(|why| why.to_string())
+    let Some(sql) = connect(config).await? else { return Ok(Costliest::default()) };
+    statements::costliest(config.name.as_str(), &sql).await.map_err(|why| why.to_string())
 }
 
 async fn sessions(config: &HostConfig, filter: &ClientFilter) -> Result<Vec<ClientSession>, String> {
@@ -92,16 +87,27 @@ async fn sessions(config: &HostConfig, filter: &ClientFilter) -> Result<Vec<Clie
             }),
             ..ClientSession::default()
         };
-        if !is_internal(&session) && filter.matches(&session.role, &session.database, session.address) {
-            sessions.push(session);
-        }
+        sessions.push(session);
     }
+    let works = sessions.iter().filter_map(|session| session.work.as_ref());
+    let blockers: BTreeSet<u32> = works.flat_map(|work| &work.blocked_by).copied().collect();
+    sessions.retain(|one| is_listed(one, &blockers) && filter.matches(&one.role, &one.database, one.address));
     Ok(sessions)
 }
 
-/// The agent and its backups are the superuser on the Unix socket.
-fn is_internal(ClientSession { role, address, .. }: &ClientSession) -> bool {
-    OWN_ROLES.contains(&role.as_str()) || is_link_role(role) || role == SUPERUSER && address.is_none()
+/// A local superuser is listed only as part of a queue for locks, which would otherwise seem to have another cause.
+fn is_listed(session: &ClientSession, blockers: &BTreeSet<u32>) -> bool {
+    if is_local_superuser(session) {
+        let is_waiting = session.work.as_ref().is_some_and(|work| !work.blocked_by.is_empty());
+        return is_waiting || session.backend.as_ref().is_some_and(|process| blockers.contains(&process.pid));
+    }
+    !OWN_ROLES.contains(&session.role.as_str()) && !is_link_role(&session.role)
+}
+
+/// The agent, its backups and `tanist psql` are the superuser on the Unix socket. They are never disconnected.
+#[must_use]
+pub fn is_local_superuser(session: &ClientSession) -> bool {
+    session.role == SUPERUSER && session.address.is_none()
 }
 
 async fn terminate(config: &HostConfig, pids: &[u32]) -> CallResult {

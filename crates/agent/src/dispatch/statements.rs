@@ -2,9 +2,8 @@
 
 use api::proxies::activity::{COSTLIEST_MAX, Costliest, CostlyStatement};
 use itertools::Itertools as _;
-use postgres::layout::NodeDir;
 use postgres::quote::literal;
-use postgres::sql::{DATABASE, SqlConnection, read, text};
+use postgres::sql::{SqlConnection, read, text};
 
 use super::verifier::OWN_ROLES;
 
@@ -13,15 +12,18 @@ use super::verifier::OWN_ROLES;
 pub(super) const STATEMENT: &str =
     r"encode(substr(replace(query, '\', '\\')::bytea, 1, 500), 'hex') AS statement";
 
-/// How many databases are searched for the extension.
-const DATABASES_MAX: usize = 20;
 const IS_LOADED: &str = "SELECT FROM pg_settings WHERE name = 'pg_stat_statements.max'";
 /// The extension's function, and its column for the execution time, which was renamed in version 1.8.
+///
+/// The agent calls it by name as a superuser. The owner of its schema or database could put another function in its
+/// place, so they must be superusers too. For the same reason, the applications' databases are not searched.
 const FUNCTION: &str = "SELECT p.pronamespace::regnamespace || '.pg_stat_statements' AS name, \
     CASE WHEN 'total_exec_time' = ANY (proargnames) THEN 'total_exec_time' ELSE 'total_time' END AS time \
     FROM pg_proc p JOIN pg_extension e ON extnamespace = pronamespace AND extname = proname \
     JOIN pg_depend ON classid = p.tableoid AND objid = p.oid AND refobjid = e.oid AND deptype = 'e' \
-    WHERE extname = 'pg_stat_statements'";
+    JOIN pg_namespace n ON n.oid = pronamespace JOIN pg_database ON datname = current_database() \
+    WHERE extname = 'pg_stat_statements' AND NOT EXISTS (SELECT FROM pg_roles r \
+        WHERE r.oid IN (nspowner, datdba) AND NOT rolsuper AND rolname <> 'pg_database_owner')";
 const NOT_CREATED: &str =
     "To see the costliest statements, run CREATE EXTENSION pg_stat_statements in the database postgres.";
 
@@ -31,24 +33,16 @@ pub(super) fn decode(digits: Option<&str>) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).split_whitespace().join(" "))
 }
 
-pub(super) async fn costliest(server: &str, dir: &NodeDir, port: u16) -> postgres::Result<Costliest> {
-    let sql = SqlConnection::connect(dir, port).await?;
+pub(super) async fn costliest(server: &str, sql: &SqlConnection) -> postgres::Result<Costliest> {
     if sql.rows("list its settings", IS_LOADED).await?.is_empty() {
         return Ok(Costliest::default());
     }
-    // The extension shows the statements of all databases, whichever has it.
-    let databases = format!(
-        "SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate \
-         ORDER BY datname <> '{DATABASE}', 1 LIMIT {DATABASES_MAX}"
-    );
-    for row in sql.rows("list its databases", &databases).await? {
-        let database = text(&row, "datname").unwrap_or_default();
-        let Ok(sql) = SqlConnection::connect_to(dir, port, database).await else { continue };
-        let Some(function) = sql.rows("list its extensions", FUNCTION).await?.pop() else { continue };
-        let [name, time] = ["name", "time"].map(|column| text(&function, column).unwrap_or_default());
-        return Ok(Costliest { statements: read_totals(server, &sql, name, time).await?, note: None });
-    }
-    Ok(Costliest { statements: Vec::new(), note: Some(NOT_CREATED.into()) })
+    // The extension shows the statements of all databases.
+    let Some(function) = sql.rows("list its extensions", FUNCTION).await?.pop() else {
+        return Ok(Costliest { statements: Vec::new(), note: Some(NOT_CREATED.into()) });
+    };
+    let [name, time] = ["name", "time"].map(|column| text(&function, column).unwrap_or_default());
+    Ok(Costliest { statements: read_totals(server, sql, name, time).await?, note: None })
 }
 
 async fn read_totals(

@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 use crate::ApiState;
 use crate::reply::{HttpResult, Request, bad_request, conflict, require_membership, submit};
 use agent::base::requester;
-use agent::dispatch::clients::ProxyOutcome;
+use agent::dispatch::clients::{ProxyOutcome, is_local_superuser};
 use agent::rpc::{ClientsCall, PeerCall, ProxyId};
 
 /// The most transactions that `/v1/activity` lists.
@@ -148,6 +148,9 @@ impl Survey {
         let mut sessions = self.sessions().await;
         let works = works(&sessions);
         sessions.retain(|one| self.question.filter.matches(&one.role, &one.database, one.address));
+        if self.question.action == ClientAction::Disconnect {
+            sessions.retain(|one| !is_local_superuser(one));
+        }
         let mut list = ClientList { blockers: root_blockers(&works), ..ClientList::default() };
         let mut pooled = BTreeSet::new();
         let mut to_terminate = BTreeSet::new();

@@ -6,13 +6,13 @@ use api::proxies::clients::{ClientList, ClientSession};
 use api::{Client, endpoints};
 use ratatui::text::Line;
 
-use super::line::{ACCENT, FAINT, PLAIN, STRONG, paragraph, styled};
+use super::line::{ACCENT, FAINT, LineExt, PLAIN, STRONG, paragraph, styled};
 use crate::output::activity::{WORK_HEADING, costliest, printable, work_cells};
 use crate::output::table;
 
 /// Each request logs in to every server, so it is repeated less often than the others, and only while it is shown.
 const INTERVAL: Duration = Duration::from_secs(3);
-const BLOCKERS_MAX: usize = 2;
+const PARAGRAPH_LINES_MAX: usize = 5;
 
 /// The list, or the text to show instead.
 pub type Activity = Result<ClientList, String>;
@@ -26,34 +26,42 @@ pub async fn fetch_again(client: Client) -> Activity {
     fetch(&client).await
 }
 
-/// Returns a heading and at most `lines_max` lines in all.
-pub fn rows(activity: &Activity, width: usize, lines_max: usize) -> Vec<Line<'static>> {
-    let mut lines = vec![styled(" Open transactions", ACCENT)];
-    match activity {
-        Ok(list) => lines.extend(describe(list, width, lines_max.saturating_sub(1))),
-        Err(why) => lines.extend(paragraph(why, width, lines_max, PLAIN)),
+/// Returns a heading and as many lines as fit, after skipping `scroll` of them.
+pub fn rows(activity: &Activity, scroll: usize, width: usize, lines_max: usize) -> Vec<Line<'static>> {
+    let all = lines(activity, width);
+    let room = lines_max.saturating_sub(1);
+    let first = scroll.min(all.len().saturating_sub(room));
+    let mut heading = styled(" Open transactions", ACCENT);
+    if all.len() > room {
+        heading = heading.align_right(
+            &format!("lines {}-{} of {} ", first + 1, first + room, all.len()),
+            width,
+            FAINT,
+        );
     }
-    lines.truncate(lines_max);
-    lines
+    [heading].into_iter().chain(all.into_iter().skip(first)).take(lines_max).collect()
 }
 
-fn describe(list: &ClientList, width: usize, room: usize) -> Vec<Line<'static>> {
+pub fn lines(activity: &Activity, width: usize) -> Vec<Line<'static>> {
+    let list = match activity {
+        Ok(list) => list,
+        Err(why) => return paragraph(why, width, PARAGRAPH_LINES_MAX, PLAIN),
+    };
     let mut lines = Vec::new();
-    for blocker in list.blockers.iter().take(BLOCKERS_MAX) {
-        lines.extend(paragraph(&blocker.words, width, 3, STRONG));
+    for blocker in &list.blockers {
+        lines.extend(paragraph(&blocker.words, width, PARAGRAPH_LINES_MAX, STRONG));
     }
     for host in &list.unreachable {
         lines.extend(paragraph(&format!("No result from {}: {}", host.name, host.error), width, 1, FAINT));
     }
-    let costliest = costliest(&list.costliest);
-    // The transactions leave up to half of the room to the statements.
-    let left = room.saturating_sub(lines.len());
-    let shown = left.saturating_sub(costliest.len().min(left / 2)).saturating_sub(1).max(1);
     let mut rows: Vec<Vec<String>> =
         vec![["role"].into_iter().chain(WORK_HEADING).map(String::from).collect()];
-    rows.extend(list.clients.iter().take(shown).map(row));
-    let transactions = if list.clients.is_empty() { "None.".to_string() } else { table(&rows) };
-    for line in transactions.lines().chain(costliest.iter().map(String::as_str)) {
+    rows.extend(list.clients.iter().map(row));
+    let mut text = if list.clients.is_empty() { "None.".to_string() } else { table(&rows) };
+    if list.omitted > 0 {
+        text += &format!("\n{} newer ones are not shown.", list.omitted);
+    }
+    for line in text.lines().chain(costliest(&list.costliest).iter().map(String::as_str)) {
         lines.push(styled(&format!(" {line}"), PLAIN));
     }
     lines

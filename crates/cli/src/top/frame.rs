@@ -87,7 +87,7 @@ fn body(
         if compaction < COMPACTION_MAX { left.filter(|l| *l >= EVENTS_WANTED)? } else { left.unwrap_or(0) };
     let mut middle = match &state.activity {
         _ if state.help => help(),
-        Some(activity) => activity::rows(activity, width, left),
+        Some(activity) => activity::rows(activity, state.scroll, width, left),
         None => events::rows(state, width, left),
     };
     middle.resize(left, Line::default());
@@ -172,7 +172,9 @@ fn footer(state: &TopState, width: usize) -> Vec<Line<'static>> {
     let keys: &[(&str, &str)] = match (&state.prompt, state.help) {
         (Some(_), _) => &[("y", "confirm"), ("any other key", "cancel")],
         (None, true) => &[("?", "back"), ("q", "quit")],
-        (None, false) if state.activity.is_some() => &[("q", "quit"), ("a", "back"), ("?", "help")],
+        (None, false) if state.activity.is_some() => {
+            &[("q", "quit"), ("up/down", "scroll"), ("a", "back"), ("?", "help")]
+        }
         (None, false) => &[
             ("q", "quit"),
             ("up/down", "history"),
@@ -191,7 +193,7 @@ fn footer(state: &TopState, width: usize) -> Vec<Line<'static>> {
 
 fn help() -> Vec<Line<'static>> {
     const ROWS: [(&str, &str); 11] = [
-        ("up, down, PgUp, PgDn", "scroll the history; Home returns to the newest"),
+        ("up, down, PgUp, PgDn", "scroll; Home returns to the top"),
         ("a", "show blockers, transactions and costly statements"),
         ("s", "preview a switchover, then confirm it"),
         ("p", "pause or resume automatic failover, after confirmation"),

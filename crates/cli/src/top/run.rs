@@ -96,7 +96,11 @@ pub async fn once(client: Client, section: Section, json: bool) -> Result<ExitCo
         output::print(&document.to_string());
         return Ok(ExitCode::SUCCESS);
     }
-    let (width, height) = terminal::size();
+    let (width, mut height) = terminal::size();
+    // Printed text cannot be scrolled, so the frame grows.
+    if let Some(activity) = &state.activity {
+        height += activity::lines(activity, width).len();
+    }
     output::print(text(&frame(&state, width, height)).join("\n").trim_end());
     Ok(ExitCode::SUCCESS)
 }
@@ -111,7 +115,7 @@ fn apply_poll(state: &mut TopState, round: PollResult) {
         Err(why) => state.error = format!("{why}."),
     }
     // Keep a scrolled view on the same events when new ones arrive.
-    if state.scroll > 0 {
+    if state.scroll > 0 && state.activity.is_none() {
         state.scroll += round.events.iter().filter(|e| e.short_line().is_some()).count();
     }
     state.events.extend(round.events);
@@ -200,13 +204,18 @@ impl Top {
             (Key::Home, None) => self.state.scroll = 0,
             (Key::Letter(_) | Key::Resized, None) => {}
         }
-        self.state.scroll = self.state.scroll.min(self.state.history().count().saturating_sub(1));
+        let length = match &self.state.activity {
+            Some(activity) => activity::lines(activity, terminal::size().0).len(),
+            None => self.state.history().count(),
+        };
+        self.state.scroll = self.state.scroll.min(length.saturating_sub(1));
         true
     }
 
     fn toggle_activity(&mut self) {
         // This cancels the pending request.
         self.activity = JoinSet::new();
+        self.state.scroll = 0;
         if self.state.activity.take().is_none() {
             self.state.activity = Some(Err("Asking the servers.".into()));
             let client = self.client.clone();

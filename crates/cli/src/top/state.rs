@@ -26,7 +26,7 @@ pub struct TopState {
     pub activity: Option<Activity>,
     pub rates: Rates,
     pub drill: Option<DrillProgress>,
-    /// The number of newest events that are scrolled out of view.
+    /// The number of newest events, or of lines of the activity, that are scrolled out of view.
     pub scroll: usize,
     /// Whether the help is shown.
     pub help: bool,

@@ -98,6 +98,9 @@ fn activity_shows_the_root_blocker_first_and_statements_as_text() {
             .map(|part| said.find(part).unwrap_or_else(|| panic!("no {part} in\n{said}")));
     assert!(places.is_sorted(), "{said}");
     drawn(&state, 40, 8);
+    assert!(drawn(&state, 80, 13).contains("lines 1-"), "a cut list says so");
+    state.scroll = 100;
+    assert!(drawn(&state, 80, 13).contains("(queryid -41)"));
 }
 
 #[test]
