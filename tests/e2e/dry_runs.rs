@@ -7,9 +7,10 @@ use crate::backups::source::command;
 use crate::harness::{TestCluster, run_test, tanist};
 
 /// Each command, and arguments that it refuses. `DIR` is a directory with the files that the test has written.
-const REFUSED: [(&str, &str); 29] = [
+const REFUSED: [(&str, &str); 30] = [
     ("adopt", "--name db1 --address 127.0.0.1 --pgdata DIR/none --dir DIR/etc --data-dir DIR/data"),
     ("cloudwatch", "--once --region us-east-1 --every never"),
+    ("databases apply", "DIR/databases.toml"),
     ("drill", "no-such-plan"),
     ("failover", "--accept-loss STANDBY"),
     ("force-new-store", "--dead STANDBY"),
@@ -55,6 +56,7 @@ fn every_dry_run_predicts_a_refusal_that_changes_nothing() {
         let dir = cluster.stage.plan.dir.display().to_string();
         fs::write(format!("{dir}/settings.toml"), "acks = 2\n[parameters]\nshared_buffers = 'many'\n")
             .unwrap();
+        fs::write(format!("{dir}/databases.toml"), "databases.shop.owner = 'nobody'\n").unwrap();
         tanist(&cluster, &["site", "link", "west", "--output", &format!("{dir}/link")]);
         // A scheduled operation makes `release` refuse.
         tanist(&cluster, &["pause", "--at", "+2h"]);

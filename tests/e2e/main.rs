@@ -18,6 +18,7 @@ mod company_logins;
 mod cutover_faults;
 mod damage;
 mod damaged_wal;
+mod databases;
 mod declared;
 mod discarded_commits;
 mod disk;

@@ -2,6 +2,7 @@
 
 pub mod calls;
 pub mod clients;
+pub mod databases;
 pub mod diagnostics;
 pub(crate) mod examination;
 pub mod fan_out;

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use api::databases::DatabasesBody;
 use api::proxies::ProxyStatus;
 use api::proxies::clients::{ClientFilter, ClientQuestion};
 use api::upgrade::UpgradeBody;
@@ -93,6 +94,8 @@ pub enum PeerCall {
     Cutover(CutoverCall),
     Clients(ClientsCall),
     Verify(VerifyCall),
+    /// Applies the declaration on the primary. Returns an `api::databases::DatabasesOutcome`.
+    Databases(DatabasesBody),
     /// Stop trusting this CA, which the member does not use. Returns `true`.
     WithdrawCa(Fingerprint),
     /// Wraps `call`. The receiver refuses it if the operation step that began at `step_revision` has ended.

@@ -7,6 +7,7 @@ mod backups;
 mod bundle;
 mod certificates;
 mod clients;
+mod databases;
 mod diagnostics;
 pub(crate) mod drill;
 pub(crate) mod events;
@@ -42,10 +43,10 @@ use axum::http::request::Parts;
 use axum::routing::{MethodFilter, MethodRouter, on};
 
 use self::{
-    backups::*, bundle::*, certificates::*, clients::*, diagnostics::*, drill::*, events::*, join_tokens::*,
-    members::*, new_store::*, notifications::*, operation_list::*, operations::*, rds::*, restore::*,
-    routers::*, secrets::*, session::*, settings::*, site::*, stats::*, status::*, switchover::*, tags::*,
-    tokens::*, upgrade::*, verification::*,
+    backups::*, bundle::*, certificates::*, clients::*, databases::*, diagnostics::*, drill::*, events::*,
+    join_tokens::*, members::*, new_store::*, notifications::*, operation_list::*, operations::*, rds::*,
+    restore::*, routers::*, secrets::*, session::*, settings::*, site::*, stats::*, status::*, switchover::*,
+    tags::*, tokens::*, upgrade::*, verification::*,
 };
 use super::ApiState;
 use super::reply::{HttpResult, Reply, Request};

@@ -24,6 +24,7 @@ use crate::backups::{
     BackupBody, BackupHold, BackupList, BackupRun, RestoreBody, RestoreSummary, ResumeRestoreBody,
 };
 use crate::certificates::{self, ProxyCertificate, RotateCertificatesBody, RotateSecretsBody};
+use crate::databases::{DatabasesBody, DatabasesOutcome};
 use crate::diagnostics::{BundleFiles, Diagnostics};
 use crate::history::HistoryEntry;
 use crate::node_stats::{NodeStats, StatsHistory};
@@ -213,6 +214,8 @@ endpoints! {
     show_settings: GET "/v1/settings" -> settings::SettingsDocument { access: Reader };
     /// Replaces the cluster settings.
     set_settings: PUT "/v1/settings" (settings::SettingsBody) -> settings::SettingsOutcome { is_slow: true };
+    /// Creates or updates roles and databases, and waits until the changes are replicated. It drops nothing.
+    apply_databases: POST "/v1/databases" (DatabasesBody) -> DatabasesOutcome { is_slow: true };
     /// Replaces the failover policy of an RDS cluster.
     set_rds_policy: PUT "/v1/rds/policy" (cluster::rds::Policy) -> CommandOutcome { over_rds: true };
 

@@ -9,6 +9,7 @@
 pub mod backups;
 pub mod certificates;
 pub mod client;
+pub mod databases;
 pub mod endpoints;
 pub mod exposition;
 pub mod hba;

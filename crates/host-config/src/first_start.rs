@@ -15,7 +15,7 @@ use toml::{Table, Value};
 /// The largest segment size for which the default `wal_keep_size` retains two segments.
 const WAL_SEGMENT_MAX_MB: u32 = 64;
 /// PostgreSQL truncates longer names.
-const NAME_BYTES_MAX: usize = 63;
+pub const NAME_BYTES_MAX: usize = 63;
 
 /// The initial database and settings of a cluster that this host creates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -135,8 +135,7 @@ impl FirstStart {
         check_name("encoding", &self.encoding, is_utf8)?;
         database.map_or(Ok(()), |name| check_name("database", name, is_utf8))?;
         user.map_or(Ok(()), |name| check_name("user", name, is_utf8))?;
-        // `tanist` and `pgbouncer` are the names of the proxy's admin console.
-        if let Some(name @ ("postgres" | "template0" | "template1" | "tanist" | "pgbouncer")) = database {
+        if let Some(name) = database.filter(|name| is_reserved_database(name)) {
             return Err(format!("database cannot be '{name}', which is reserved; choose another name"));
         }
         if let Some(name) = user.filter(|name| is_reserved_role(name)) {
@@ -154,6 +153,18 @@ impl FirstStart {
     }
 }
 
+/// Whether the role belongs to PostgreSQL or Tanist.
+#[must_use]
+pub fn is_reserved_role(name: &str) -> bool {
+    matches!(name, "postgres" | "public" | "none") || name.starts_with("pg_") || name.starts_with("tanist_")
+}
+
+/// Whether the database belongs to PostgreSQL, or has a name of the proxy's admin console.
+#[must_use]
+pub fn is_reserved_database(name: &str) -> bool {
+    matches!(name, "postgres" | "template0" | "template1" | "tanist" | "pgbouncer")
+}
+
 fn check_name(key: &str, name: &str, is_utf8: bool) -> Result<(), String> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
         return Err(format!("{key} must have 1 to {NAME_BYTES_MAX} bytes and no control characters"));
@@ -163,10 +174,6 @@ fn check_name(key: &str, name: &str, is_utf8: bool) -> Result<(), String> {
         return Err(format!("{key} must be ASCII unless the encoding is UTF8"));
     }
     Ok(())
-}
-
-fn is_reserved_role(name: &str) -> bool {
-    matches!(name, "postgres" | "public" | "none") || name.starts_with("pg_") || name.starts_with("tanist_")
 }
 
 /// Reads the `backup` table and rejects unknown keys. `BackupSettings` itself must accept them, because it is

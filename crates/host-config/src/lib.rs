@@ -28,7 +28,7 @@ mod virtual_ip;
 
 pub use access::{ApiAccess, ClientTls, PostgresTls};
 pub use address::{check_address, wildcard_address};
-pub use first_start::FirstStart;
+pub use first_start::{FirstStart, NAME_BYTES_MAX, is_reserved_database, is_reserved_role};
 pub use host::declaration::{DEFAULT_PATH, cluster_name};
 pub use host::{
     ConfigError, Hooks, HostConfig, InitialMember, ListenAddresses, PostgresSection, ProxyPorts, TlsFiles,

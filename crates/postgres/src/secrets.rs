@@ -3,6 +3,7 @@
 //! They are the same on every member, because roles are replicated. Each is stored in a file of mode 0600
 //! owned by the server's user, and never appears in arguments, logs or process titles.
 
+pub mod application;
 mod keyring;
 
 pub use keyring::Keyring;

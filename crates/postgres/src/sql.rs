@@ -28,6 +28,12 @@ const BLOCKED_LOGIN_LIMIT: Duration = Duration::from_secs(300);
 /// The default query timeout.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 
+/// Settings that hide a session's statements, which contain password verifiers. They cover the server log
+/// (slow, sampled and failed statements), other sessions' deadlock reports, `pg_stat_activity` and
+/// `pg_stat_statements`.
+pub const UNLOGGED: &str = "SET log_min_messages = fatal; SET log_min_error_statement = panic; \
+    SET track_activities = off; SET pg_stat_statements.track = 'none'";
+
 /// Options that override the server's defaults in every session. For example, standbys reject `serializable`,
 /// and the periodic queries would flood a statement log and `pg_stat_statements`.
 const OPTIONS: &str = "-c search_path=pg_catalog -c client_min_messages=error \

@@ -46,7 +46,15 @@ impl West {
         host.spawn();
         let west = Self(host);
         west.wait_until_streaming().await;
+        west.assert_declaration_is_skipped(&new_file(cluster));
         west
+    }
+
+    fn assert_declaration_is_skipped(&self, file: &str) {
+        std::fs::write(file, "roles.declared = {}").unwrap();
+        let said = self.tanist(&["databases", "apply", file, "--json"]);
+        let outcome: api::databases::DatabasesOutcome = serde_json::from_str(&said).unwrap();
+        assert!(outcome.skipped.is_some() && !outcome.changed, "{said}");
     }
 
     fn tanist(&self, args: &[&str]) -> String {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use api::certificates::HostCertificate;
+use api::databases::DatabasesBody;
 use bytes::Bytes;
 use cluster::{ClusterState, NodeId, Settings};
 use postgres::Validation;
@@ -13,7 +14,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::diagnostics::{self, Occasion};
-use super::{clients, storage};
+use super::{clients, databases, storage};
 use crate::backups::{self, service::BackupService};
 use crate::base::clock::SUBMIT_LIMIT;
 use crate::base::context::AgentContext;
@@ -109,6 +110,10 @@ impl Dispatcher {
         to_answer(diagnostics::collect(&self.context, &self.secrets.secret_store, Occasion::Routine).await)
     }
 
+    async fn logical_slots(self) -> CallResult {
+        to_answer(self.context.local.slot_copies.logical_slots().await.map_err(|e| e.to_string())?)
+    }
+
     async fn route(&self, from: &NodeId, call: &PeerCall) -> CallResult {
         let AgentContext { config, local, shared, runtime, .. } = &*self.context;
         let certificates = &self.certificates;
@@ -155,11 +160,7 @@ impl Dispatcher {
             PeerCall::Standby(asked) => {
                 self.detached(self.standby.clone().answer(from.clone(), asked.clone())).await
             }
-            PeerCall::LogicalSlots => {
-                let local = local.clone();
-                let slots = async move { local.slot_copies.logical_slots().await.map_err(|e| e.to_string()) };
-                self.detached(async { to_answer(slots.await?) }).await
-            }
+            PeerCall::LogicalSlots => self.detached(self.clone().logical_slots()).await,
             PeerCall::FailoverSlots => {
                 local.failover_slots.failover_slots().await.map(Value::from).map_err(|e| e.to_string())
             }
@@ -174,10 +175,15 @@ impl Dispatcher {
             PeerCall::Clients(asked) => {
                 self.detached(clients::answer(self.context.clone(), asked.clone())).await
             }
+            PeerCall::Databases(declared) => self.apply_databases(declared.clone()).await,
             PeerCall::Verify(asked) => self.verify(asked.clone()).await,
             PeerCall::Settings(settings) => self.validate_settings(settings).await,
             PeerCall::Follow { founder } => force_new_store::agree(founder).map(|()| Value::from(true)),
         }
+    }
+
+    async fn apply_databases(&self, declared: DatabasesBody) -> CallResult {
+        self.detached(databases::answer(self.context.clone(), declared)).await
     }
 
     async fn verify(&self, call: VerifyCall) -> CallResult {

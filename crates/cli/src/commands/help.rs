@@ -32,7 +32,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "clients",
         ],
     ),
-    ("Configuration", &["settings", "member", "certs", "token"]),
+    ("Configuration", &["settings", "databases", "member", "certs", "token"]),
     ("Backups", &["backup", "restore"]),
     ("Recovery", &["failover", "reinit", "site", "force-new-store"]),
     ("Services", &["run", "witness", "proxy", "steer"]),

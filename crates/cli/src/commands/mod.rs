@@ -12,6 +12,7 @@ mod certs;
 mod clients;
 mod cloudwatch;
 mod completions;
+mod databases;
 mod demo;
 mod doctor;
 mod drill;
@@ -208,6 +209,9 @@ commands! {
     /// Show or change cluster settings, PostgreSQL parameters and access rules.
     #[command(subcommand)]
     Settings => settings in block_on,
+    /// Create or update the roles and databases of applications.
+    #[command(subcommand)]
+    Databases => databases in block_on,
     /// Show, issue or rotate certificates, and rotate secrets.
     #[command(subcommand)]
     Certs => certs in block_on,

@@ -64,7 +64,9 @@ impl SyncStandbys {
         *self.acks_min.lock() = acks;
     }
 
-    fn suffices(&self, rule: &SyncRule) -> bool {
+    /// Whether clients can commit under `rule`.
+    #[must_use]
+    pub fn suffices(&self, rule: &SyncRule) -> bool {
         rule.acks() >= *self.acks_min.lock()
     }
 

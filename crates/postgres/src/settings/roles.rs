@@ -19,7 +19,7 @@ use crate::instance::Instance;
 use crate::quote::literal;
 use crate::roles::{self, MONITOR, REPLICATION, REWIND, SUPERUSER};
 use crate::secrets::Password;
-use crate::sql::{DATABASE, SqlConnection};
+use crate::sql::{DATABASE, SqlConnection, UNLOGGED};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SuperuserStatus {
@@ -38,12 +38,6 @@ const DATABASE_CLOSED: &str = "55000";
 const REOPEN_DATABASE: &str = "SELECT 'ALTER DATABASE postgres ' || fix FROM pg_database, \
     LATERAL (VALUES (NOT datallowconn, 'ALLOW_CONNECTIONS true'), (datconnlimit = 0, 'CONNECTION LIMIT -1')) AS f (needed, fix) \
     WHERE datname = 'postgres' AND needed";
-
-/// Settings that hide a session's statements, which contain password verifiers. They cover the server log
-/// (slow, sampled and failed statements), other sessions' deadlock reports, `pg_stat_activity` and
-/// `pg_stat_statements`.
-const UNLOGGED: &str = "SET log_min_messages = fatal; SET log_min_error_statement = panic; \
-    SET track_activities = off; SET pg_stat_statements.track = 'none'";
 
 /// Maintains Tanist's roles on a primary.
 pub struct Roles {

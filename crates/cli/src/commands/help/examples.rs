@@ -57,6 +57,7 @@ pub const EXAMPLES: &[(&str, &str)] = &[
     ("Reject clients that match no rule", "tanist settings hba catch-all off"),
     ("Turn backups on", "tanist settings set backup.repository=/mnt/backups"),
     ("Revert the last change", "tanist settings undo"),
+    ("Preview the changes to roles and databases", "tanist databases apply databases.toml --dry-run"),
     ("Create a join token for a standby", "tanist member add db2"),
     ("Create a join token for a witness", "tanist member add w1 --witness"),
     (
