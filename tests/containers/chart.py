@@ -17,6 +17,8 @@ commonLabels: {team: a}
 serviceAccount: {create: true, annotations: {a: b}}
 tls: {secretName: a, clientCaSecret: b, clientCrl: true}
 settings: {parameters: {jit: false}}
+roles: {a: {passwordSecret: {name: a}}}
+databases: {a: {owner: a}}
 backup: {repository: /a, existingSecret: a, keySecret: b}
 restore: {repository: /b, to: latest, existingSecret: c, keySecret: d}
 hooks: {podLabels: {a: b}, podAnnotations: {a: b}}
@@ -69,10 +71,14 @@ def check_chart() -> None:
         ("shop", "image=a,serviceAccount.annotations.a=b", "serviceAccount.create"),
         ("shop", "image=a,tls.clientCrl=true", "tls.clientCaSecret"),
         ("shop", "image=a,settings.proxy.threads=2", "settings.proxy.threads"),
+        ("shop", "image=a,roles.a.password=b", "'password'"),
+        ("shop", "image=a,roles.a.passwordSecret.key=b", "'name'"),
+        ("shop", "image=a,databases.a.extensions=b", "extensions"),
     ]:
         result = attempt("helm", "template", release, CHART, "--set", values)
         assert result.returncode != 0 and named in result.stderr, result
     check_settings()
+    check_databases()
     for commit in RELEASES:
         check_released_chart_upgrades(commit)
     check_as_dependency()
@@ -122,6 +128,43 @@ def check_settings() -> None:
     assert declared["volume-mb"] == "1572864"
     for name in ["StatefulSet/shop", "Deployment/shop-proxies"]:
         assert changed[name]["spec"]["template"] == render("")[name]["spec"]["template"]
+
+
+def check_databases() -> None:
+    """Names stay text, each role gets its own password file, and no pod is replaced."""
+    odd = 'a."b\\$(A)/é'
+    roles = {
+        "app": {"passwordSecret": {"name": "shop", "key": "app-password"}, "memberOf": [odd]},
+        "group": {},
+        odd: {"passwordSecret": {"name": "other"}, "login": False, "memberOf": []},
+    }
+    databases = {odd: {"owner": odd, "extensions": ["citext"], "connect": []}, "plain": {}}
+    plain, changed = render(""), render(yaml.safe_dump({"roles": roles, "databases": databases}))
+    job = changed["Job/shop-databases"]
+    (volume,) = [v["projected"] for v in job["spec"]["template"]["spec"]["volumes"] if v["name"] == "passwords"]
+    secrets = [source["secret"] for source in volume["sources"]]
+    files = {(s["name"], item["key"]): f"/passwords/{item['path']}" for s in secrets for item in s["items"]}
+    assert len(set(files.values())) == 2
+    declared = base64.b64decode(changed["Secret/shop-tanist-declared"]["data"]["databases.toml"]).decode()
+    assert tomllib.loads(declared) == {
+        "roles": {
+            "app": {"password_file": files["shop", "app-password"], "member_of": [odd]},
+            "group": {},
+            odd: {"password_file": files["other", "password"], "login": False, "member_of": []},
+        },
+        "databases": databases,
+    }, declared
+
+    assert "Job/shop-databases" not in plain
+    assert "post-install" in job["metadata"]["annotations"]["helm.sh/hook"]
+    order = ["Job/shop-apply", "Secret/shop-applied-settings", "Job/shop-databases"]
+    hooks = [changed[name]["metadata"] for name in order]
+    assert hooks == sorted(hooks, key=lambda hook: (int(hook["annotations"]["helm.sh/hook-weight"]), hook["name"]))
+    for manifests, user in [(plain, "app"), (changed, "")]:
+        (check,) = manifests["Job/shop-check"]["spec"]["template"]["spec"]["containers"]
+        assert {"name": "APP_USER", "value": user} in check["env"]
+    for name in ["StatefulSet/shop", "Deployment/shop-proxies"]:
+        assert changed[name]["spec"]["template"] == plain[name]["spec"]["template"]
 
 
 def check_released_chart_upgrades(commit: str) -> None:

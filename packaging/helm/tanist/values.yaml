@@ -28,6 +28,17 @@ logFormat: text
 #     backup: {keep_full: 4}
 settings: {}
 
+# Roles and databases by name. Every installation and upgrade creates or updates them; removing one drops nothing.
+# passwordSecret names an existing Secret, and a key whose default is `password`. login defaults to true with a password.
+# With connect, PUBLIC can no longer connect. See docs/handbook/roles-and-databases.md.
+#   roles:
+#     billing: {passwordSecret: {name: billing, key: password}, memberOf: [analysts]}
+#     analysts: {login: false}
+#   databases:
+#     billing: {owner: billing, extensions: [citext], connect: [analysts]}
+roles: {}
+databases: {}
+
 # Applied when the cluster is created. A later change is refused. See docs/handbook/first-start.md.
 firstStart:
   # Empty strings create no database or role.
@@ -163,7 +174,8 @@ sidecar:
   resources: {}
   extraEnv: []
 
-# The Jobs that check an upgrade and apply the settings. They have the members' node selector and tolerations.
+# The Jobs that check an upgrade and apply the settings, roles and databases. They have the members' node selector and
+# tolerations.
 hooks:
   # false skips the check, so an upgrade can stop the database or have no effect.
   check: true

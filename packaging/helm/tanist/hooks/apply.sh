@@ -48,10 +48,7 @@ if [[ $HAS_SETTINGS == false && ! -s /applied/settings.toml ]]; then
   exit
 fi
 # A setting may need a new mount or image, and its restart must not overlap with the replacement of a pod.
-echo "Waiting for the members."
-[[ $UPDATE_STRATEGY == OnDelete ]] || within "$TIMEOUT_SECONDS" is_rolled_out "$UPDATED_SERVICE" ||
-  refuse "not all members were updated."
-within "$TIMEOUT_SECONDS" log_in || refuse "the cluster is not running." "See the log of $CLUSTER-0."
+wait_until_updated
 within "$REJOIN_SECONDS" tolerates_failure || echo "The cluster cannot tolerate a failure, so a restart may be refused."
 check_repository
 wanted_settings >/dev/shm/settings.toml

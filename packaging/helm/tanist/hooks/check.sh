@@ -14,6 +14,8 @@ check_name() {
 check_image() {
   [[ $HAS_SETTINGS == false ]] || tanist settings apply --help &>/dev/null ||
     refuse "the image is too old to apply settings and backup.repository." "Upgrade the image together with the chart."
+  [[ $HAS_DATABASES == false ]] || tanist databases apply --help &>/dev/null ||
+    refuse "the image is too old to apply roles and databases." "Upgrade the image together with the chart."
 }
 
 # A cluster that this pod cannot see must not be taken for one that does not exist.
@@ -36,7 +38,7 @@ check_fixed_values() {
     [[ -e /declared/$key && $(<"/declared/$key") != "${entry#*=}" ]] || continue
     case $key in
     firstStart.parameters | firstStart.hba) remedy="Revert it, and set settings.${key#*.} instead." ;;
-    firstStart.database | firstStart.user | firstStart.sql*) remedy="Revert it, and make the change in 'tanist psql'." ;;
+    firstStart.database | firstStart.user | firstStart.sql*) remedy="Revert it, and use roles, databases or 'tanist psql'." ;;
     restore.*) remedy="Restore into a new release, or first delete the StatefulSet and its volume claims." ;;
     *) remedy="Revert it, or move the data to a new release." ;;
     esac
@@ -65,7 +67,8 @@ check_password() {
     psql -Xw -h "${BASH_REMATCH[1]}.$MEMBERS_SERVICE" -U "$APP_USER" -c '' 2>&1) || true
   [[ $answer != *'password authentication failed'* ]] ||
     refuse "app-password in the Secret is not the password of the role $APP_USER." \
-      "Correct the Secret, set firstStart.user to \"\" if the role is managed elsewhere, or change the password:" \
+      "Correct the Secret, set roles.$APP_USER.passwordSecret to apply it at every upgrade," \
+      "set firstStart.user to \"\" if the role is managed elsewhere, or change the password:" \
       "  $KUBECTL exec -it $CLUSTER-0 -- tanist psql -c '\\password $APP_USER'"
 }
 

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Functions for check.sh and apply.sh. The Job runs this file followed by one of them.
+# Functions for the other scripts. Each Job runs this file followed by one of them.
 set -euo pipefail
 
 refuse() {
@@ -30,6 +30,14 @@ log_in() {
   TANIST_CLUSTER=$CLUSTER TANIST_SEEDS=$SEEDS TANIST_SECRET_FILE=/secrets/member-secret TANIST_NAME=hook \
     tanist export credentials /dev/shm/api &>/dev/null || return 1
   export TANIST_TOKEN_FILE=/dev/shm/api/token TANIST_API_CA_FILE=/dev/shm/api/ca.crt TANIST_API=$ADMIN_API
+}
+
+# Waits until the members run this revision's pods, and logs in.
+wait_until_updated() {
+  echo "Waiting for the members."
+  [[ $UPDATE_STRATEGY == OnDelete ]] || within "$TIMEOUT_SECONDS" is_rolled_out "$UPDATED_SERVICE" ||
+    refuse "not all members were updated."
+  within "$TIMEOUT_SECONDS" log_in || refuse "the cluster is not running." "See the log of $CLUSTER-0."
 }
 
 # The image has no JSON parser, so the status is searched as text without white space.

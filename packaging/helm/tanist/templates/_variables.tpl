@@ -87,10 +87,13 @@ UPDATE_STRATEGY: {{ .Values.members.updateStrategy | default "RollingUpdate" }}
 MEMBERS_SERVICE: {{ include "tanist.domain" . }}
 UPDATED_SERVICE: {{ include "tanist.name" . }}-updated-{{ include "tanist.memberChecksum" . }}.{{ .Release.Namespace }}.svc
 PROPOSED_SERVICE: {{ include "tanist.name" . }}-proposed-{{ include "tanist.memberChecksum" . }}.{{ .Release.Namespace }}.svc
-APP_USER: {{ .Values.firstStart.user | default "" | quote }}
+{{- $user := .Values.firstStart.user | default "" }}
+# The check leaves a declared password to the Job that applies it.
+APP_USER: {{ ternary $user "" (empty (dig $user "passwordSecret" "" (.Values.roles | default dict))) | quote }}
 APP_DATABASE: {{ .Values.firstStart.database | default "postgres" | quote }}
 FIXED_VALUES: {{ include "tanist.checkedValues" . | quote }}
 HAS_SETTINGS: {{ include "tanist.settings" . | empty | not | quote }}
+HAS_DATABASES: {{ include "tanist.databases" . | empty | not | quote }}
 REPOSITORY: {{ (.Values.backup).repository | default "" | quote }}
 TIMEOUT_SECONDS: {{ (.Values.hooks).timeoutSeconds | default 3600 | int | quote }}
 TANIST_API: http://{{ include "tanist.seeds" . | replace "," ":8008,http://" }}:8008

@@ -3,6 +3,8 @@
 {{- /* The first start applies backup.repository itself, so an installation without settings does not wait. */ -}}
 {{- $jobs := dict "apply" (print (ternary "" "post-install," (empty .Values.settings)) "post-upgrade,post-rollback") -}}
 {{- if dig "check" true (.Values.hooks | default dict) }}{{ $_ := set $jobs "check" "pre-upgrade,pre-rollback" }}{{ end -}}
+{{- $databases := include "tanist.databases" . -}}
+{{- if $databases }}{{ $_ := set $jobs "databases" "post-install,post-upgrade,post-rollback" }}{{ end -}}
 # A Secret, because settings and SQL can contain passwords.
 apiVersion: v1
 kind: Secret
@@ -14,6 +16,7 @@ data:
   name: {{ b64enc $name | quote }}
   settings.toml: {{ include "tanist.settings" . | b64enc | quote }}
   initial.toml: {{ include "tanist.initialSettings" . | fromJson | include "tanist.settingLines" | b64enc | quote }}
+  databases.toml: {{ b64enc $databases | quote }}
   volume-mb: {{ div (include "tanist.bytes" .Values.members.storageSize) 1048576 | toString | b64enc | quote }}
   first-start.sql: {{ .Values.firstStart.sql | default "" | b64enc | quote }}
   {{- range $key, $checksum := include "tanist.fixedValues" . | fromYaml }}
@@ -43,8 +46,9 @@ metadata:
   labels: {{- include "tanist.labels" $hooks | nindent 4 }}
   annotations:
     helm.sh/hook: {{ $events }}
-    # Before the hooks of a parent chart, such as a schema migration.
-    helm.sh/hook-weight: "-2"
+    # Before the hooks of a parent chart, such as a schema migration. The databases follow the record of the applied
+    # settings, which has the same weight and sorts first, so that their failure does not lose it.
+    helm.sh/hook-weight: {{ ternary "-1" "-2" (eq $job "databases") | quote }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
 spec:
@@ -69,6 +73,9 @@ spec:
             - {name: secrets, mountPath: /secrets, readOnly: true}
             - {name: declared, mountPath: /declared, readOnly: true}
             - {name: applied, mountPath: /applied, readOnly: true}
+            {{- if eq $job "databases" }}
+            - {name: passwords, mountPath: /passwords, readOnly: true}
+            {{- end }}
       # Argo CD also runs the check before the installation, when none of these may exist.
       volumes:
         - name: secrets
@@ -77,4 +84,8 @@ spec:
           secret: {secretName: {{ include "tanist.declaredName" $ }}, defaultMode: 288, optional: true}
         - name: applied
           secret: {secretName: {{ $name }}-applied-settings, defaultMode: 288, optional: true}
+        {{- if eq $job "databases" }}
+        - name: passwords
+          projected: {defaultMode: 288, sources: {{ include "tanist.passwords" $ }}}
+        {{- end }}
 {{- end }}
