@@ -5,6 +5,8 @@ tanist_name: "{{ ansible_facts.hostname | lower }}"
 tanist_address: "{{ _tanist_default_address }}"
 tanist_config: {}
 tanist_settings: {}
+tanist_roles: {}
+tanist_databases: {}
 
 tanist_proxy_secret: ""
 tanist_app_password: ""

@@ -34,6 +34,12 @@ def toml(document: Document) -> str:
     return "\n".join(lines)
 
 
+def databases_file(roles: Document, databases: Document) -> str:
+    """The file for `tanist databases apply`. A name without a value declares an object with the defaults."""
+    sections = {"roles": roles, "databases": databases}
+    return toml({key: {name: table or {} for name, table in tables.items()} for key, tables in sections.items()})
+
+
 def fixed_keys(declaration: str) -> dict[str, str]:
     """The keys that identify a member and its data, from a file that `toml` wrote."""
     top_level = declaration.split("\n[")[0]
@@ -111,5 +117,6 @@ def update_rank(result: Document, name: str) -> int:
 
 class FilterModule:
     def filters(self) -> dict[str, object]:
-        filters = (toml, fixed_keys, initial_settings, ignored_edits, seed_host, is_ready, can_stop, update_rank)
+        of_files = (toml, databases_file, fixed_keys, initial_settings, ignored_edits, seed_host)
+        filters = (*of_files, is_ready, can_stop, update_rank)
         return {f"tanist_{function.__name__}": function for function in filters}

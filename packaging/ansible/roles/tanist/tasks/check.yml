@@ -12,6 +12,12 @@
       and differs from tanist_proxy_secret.
     quiet: true
 
+- name: Check that the roles and databases are mappings
+  ansible.builtin.assert:
+    that: tanist_roles is mapping and tanist_databases is mapping
+    fail_msg: tanist_roles and tanist_databases must be mappings whose keys are the names. Nothing was changed.
+    quiet: true
+
 - name: Check that the play has one cluster
   ansible.builtin.assert:
     that: ansible_play_batch | map('extract', hostvars) | map(attribute='tanist_cluster', default='') | unique | length == 1

@@ -62,7 +62,14 @@
       ansible.builtin.include_tasks: settings.yml
       when: tanist_settings | length > 0 and (_tanist_is_running or not ansible_check_mode)
 
-    # It comes last, so that the same run can remove a parameter that the new version rejects.
+    # It follows the settings, so that the same run can remove a parameter that the new version rejects.
     - name: Upgrade to the major version
       ansible.builtin.include_tasks: upgrade.yml
       when: _tanist_changes_major and not ansible_check_mode
+
+    # An extension may need a setting, or the new major version.
+    - name: Manage the roles and databases
+      ansible.builtin.include_tasks: databases.yml
+      when:
+        - tanist_roles | length > 0 or tanist_databases | length > 0
+        - _tanist_is_running or not ansible_check_mode

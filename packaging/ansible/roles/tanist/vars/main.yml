@@ -61,3 +61,4 @@ _tanist_has_state: "{{ _tanist_state.stat.exists }}"
 _tanist_is_running: "{{ _tanist_has_state and _tanist_unit.status.ActiveState in ['active', 'reloading'] }}"
 
 _tanist_outcome: "{{ _tanist_edit.stdout | from_json }}"
+_tanist_applied: "{{ _tanist_apply.stdout | from_json }}"
