@@ -71,6 +71,7 @@ def check_chart() -> None:
         ("shop", "image=a,serviceAccount.annotations.a=b", "serviceAccount.create"),
         ("shop", "image=a,tls.clientCrl=true", "tls.clientCaSecret"),
         ("shop", "image=a,settings.proxy.threads=2", "settings.proxy.threads"),
+        ("shop", "image=a,members.readinessLag=64Mi", "readinessLag"),
         ("shop", "image=a,roles.a.password=b", "'password'"),
         ("shop", "image=a,roles.a.passwordSecret.key=b", "'name'"),
         ("shop", "image=a,databases.a.extensions=b", "extensions"),
@@ -79,6 +80,7 @@ def check_chart() -> None:
         assert result.returncode != 0 and named in result.stderr, result
     check_settings()
     check_databases()
+    check_readiness_lag()
     for commit in RELEASES:
         check_released_chart_upgrades(commit)
     check_as_dependency()
@@ -165,6 +167,12 @@ def check_databases() -> None:
         assert {"name": "APP_USER", "value": user} in check["env"]
     for name in ["StatefulSet/shop", "Deployment/shop-proxies"]:
         assert changed[name]["spec"]["template"] == plain[name]["spec"]["template"]
+
+
+def check_readiness_lag() -> None:
+    for values, query in [("", "founding=ok"), ("members: {readinessLag: 64MB}", "founding=ok&lag=64MB")]:
+        (member,) = render(values)["StatefulSet/shop"]["spec"]["template"]["spec"]["containers"]
+        assert member["readinessProbe"]["httpGet"]["path"] == f"/readiness?{query}"
 
 
 def check_released_chart_upgrades(commit: str) -> None:

@@ -112,6 +112,8 @@ members:
   shmSize: 256Mi
   # Time for a replaced member to rejoin the synchronous standbys before the next one stops.
   minReadySeconds: 10
+  # The replication lag, such as 64MB, up to which a standby is ready. The default is 1MB.
+  readinessLag: ""
   # Covers a switchover and the shutdown checkpoint.
   terminationGracePeriodSeconds: 300
   # A new cluster sizes its memory settings from the memory request.

@@ -45,7 +45,7 @@ spec:
         failureThreshold: 6
       # Until the cluster exists, all pods but the first are ready, so that an update reaches the first.
       readinessProbe:
-        httpGet: {path: "/readiness?founding=ok", port: api}
+        httpGet: {path: "/readiness?founding=ok{{ with .Values.members.readinessLag }}&lag={{ . }}{{ end }}", port: api}
         periodSeconds: 2
         timeoutSeconds: 5
       volumeMounts:
