@@ -145,7 +145,7 @@ class Pod:
         wait_until(f"{self.name} is ready", lambda: self.passes("readiness"))
 
     def wait_until_available(self) -> None:
-        """Waits for exactly what a rolling update waits for."""
+        """Waits for exactly what a rolling update waits for on Kubernetes 1.34."""
         self.wait_until_ready()
         time.sleep(self.workload.get("minReadySeconds", 0))
         self.wait_until_ready()

@@ -111,6 +111,7 @@ members:
   storageClassName: ""
   shmSize: 256Mi
   # Time for a replaced member to rejoin the synchronous standbys before the next one stops.
+  # Kubernetes before 1.34 ignores it.
   minReadySeconds: 10
   # The replication lag, such as 64MB, up to which a standby is ready. The default is 1MB.
   readinessLag: ""

@@ -83,7 +83,8 @@ has_no_surplus() {
 }
 
 # Kubernetes replaces the highest ordinal first, whatever the state of the others. That member may therefore be
-# down, as it is after a faulty upgrade.
+# down, as it is after a faulty upgrade. With the feature gate MaxUnavailableStatefulSet, no ready pod is replaced
+# while another is down, so this check is stricter than necessary.
 can_replace_members() {
   local ordinal last
   down=()
