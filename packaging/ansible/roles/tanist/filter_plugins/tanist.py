@@ -56,7 +56,7 @@ def initial_settings(config: Document, wanted: Document) -> dict[str, Any]:
         settings["parameters"] = {"min_wal_size": "128MB", **settings.get("parameters", {})}
     # A file without this section leaves the proxy settings as they are.
     if "proxy" in wanted:
-        settings["proxy"] = {"pool": {"resolve_autocommit": True}}
+        settings["proxy"] = {"log_connections": True, "pool": {"resolve_autocommit": True}}
     if "backup" in wanted:
         settings["backup"] = keys.get("backup", {})
     return settings
