@@ -58,6 +58,7 @@ pub async fn declared_roles_and_databases_are_applied_once_and_never_dropped(clu
     let outdated = ask(cluster, ("shop", "hush-first"), "shop", "SELECT true").await;
     assert_eq!(outdated, Err(Some(SqlState::INVALID_PASSWORD)));
 
+    local_sql(cluster, &primary, "CREATE ROLE dba SUPERUSER; CREATE ROLE deputies IN ROLE dba");
     let after = catalog();
     let reduced = apply(cluster, "roles.shop.member_of = []\ndatabases.shop.connect = []", &[]).unwrap();
     assert_eq!((&reduced["changed"], reduced["warnings"].as_array().unwrap().len()), (&json!(false), 3));
@@ -69,14 +70,19 @@ pub async fn declared_roles_and_databases_are_applied_once_and_never_dropped(clu
     apply(cluster, "databases.shop = { owner = 'guest', connect = ['shop', 'readers'] }", &[]).unwrap();
     let granted = "SELECT datdba::regrole, datacl::text ~ 'shop=c/' FROM pg_database WHERE datname = 'shop'";
     assert_eq!(local_sql(cluster, &primary, granted), "guest|t");
+    let moved = apply(cluster, "databases.shop = { owner = 'shop', connect = ['readers'] }", &[]).unwrap();
+    assert!(moved["warnings"][0].as_str().unwrap().contains("\"guest\" loses CONNECT"), "{moved}");
+    local_sql(cluster, &primary, "DROP ROLE dba, deputies");
     assert_no_secret_is_recorded(cluster);
 }
 
 fn apply(cluster: &TestCluster, declaration: &str, flags: &[&str]) -> Result<Value, String> {
     let file = cluster.stage.plan.dir.join("databases.toml");
     fs::write(&file, declaration).unwrap();
-    let output =
-        try_tanist(cluster, &[&["databases", "apply", file.to_str().unwrap(), "--json"], flags].concat())?;
+    let run =
+        || try_tanist(cluster, &[&["databases", "apply", file.to_str().unwrap(), "--json"], flags].concat());
+    // As the error says, the command is repeated if a busy server was too slow.
+    let output = run().or_else(|why| if why.contains("TAN0472") { run() } else { Err(why) })?;
     assert!(!output.contains("hush"), "{output}");
     Ok(serde_json::from_str(&output).unwrap())
 }
@@ -104,6 +110,7 @@ fn invalid_declarations_are_refused(cluster: &TestCluster) {
         ("roles.pg_monitor.login = true", "TAN0470", "pg_monitor"),
         ("roles.a.member_of = ['postgres']", "TAN0470", "postgres"),
         ("roles.a.member_of = ['pg_write_server_files']", "TAN0470", "pg_write_server_files"),
+        ("roles.a.member_of = ['deputies']", "TAN0470", "become a superuser"),
         ("roles.a.member_of = ['missing']", "TAN0470", "missing"),
         ("roles.a.superuser = true", "TAN0470", "superuser"),
         ("roles.a = 'hush'", "TAN0470", "a table"),

@@ -78,7 +78,7 @@ async fn apply(context: Arc<AgentContext>, declared: DatabasesBody) -> Result<Da
     let plan = read_plan(&context, &sql, &declared).await?;
     let (changes, dry_run) = (plan.changes(), declared.dry_run);
     let changed = !dry_run && !changes.is_empty();
-    change_roles(&sql, &plan.roles, dry_run).await?;
+    run_together(&sql, &plan.roles, dry_run).await?;
     if changed {
         change_databases(&context, &sql, &plan).await?;
         wait_until_replicated(&context).await?;
@@ -108,10 +108,10 @@ async fn read_plan(
 }
 
 /// Runs the steps in one transaction. A dry run rolls it back, and so predicts errors such as a circular membership.
-async fn change_roles(sql: &SqlConnection, steps: &[Step], dry_run: bool) -> Result<(), CodedError> {
+async fn run_together(sql: &SqlConnection, steps: &[Step], dry_run: bool) -> Result<(), CodedError> {
     let control = async |statement| {
-        let done = sql.rows_within("change the roles", statement, STATEMENT_LIMIT).await;
-        done.map(drop).map_err(|why| failed("change the roles", &why))
+        let done = sql.rows_within("control the transaction", statement, STATEMENT_LIMIT).await;
+        done.map(drop).map_err(|why| failed("apply the declaration", &why))
     };
     control("BEGIN").await?;
     for step in steps {
@@ -130,10 +130,12 @@ async fn change_databases(
     sql: &SqlConnection,
     plan: &Plan,
 ) -> Result<(), CodedError> {
-    for step in &plan.databases {
+    for step in &plan.new_databases {
         run(sql, step).await?;
         log(step);
     }
+    // A former owner would otherwise be locked out between its loss of the database and its grant.
+    run_together(sql, &plan.databases, false).await?;
     for (database, step) in &plan.extensions {
         run(&connect(context, database, EXTENSION_SETTINGS).await?, step).await?;
         log(step);

@@ -4,7 +4,8 @@
 {{- $jobs := dict "apply" (print (ternary "" "post-install," (empty .Values.settings)) "post-upgrade,post-rollback") -}}
 {{- if dig "check" true (.Values.hooks | default dict) }}{{ $_ := set $jobs "check" "pre-upgrade,pre-rollback" }}{{ end -}}
 {{- $databases := include "tanist.databases" . -}}
-{{- if $databases }}{{ $_ := set $jobs "databases" "post-install,post-upgrade,post-rollback" }}{{ end -}}
+{{- /* A rollback would bring back old passwords and logins. */ -}}
+{{- if $databases }}{{ $_ := set $jobs "databases" "post-install,post-upgrade" }}{{ end -}}
 # A Secret, because settings and SQL can contain passwords.
 apiVersion: v1
 kind: Secret

@@ -21,6 +21,8 @@ pub(super) struct Role {
     /// Empty if the role has no password.
     pub verifier: String,
     pub member_of: BTreeSet<String>,
+    /// Whether its members can become superusers.
+    pub is_privileged: bool,
 }
 
 #[derive(Default)]
@@ -53,15 +55,21 @@ impl Catalog {
 }
 
 async fn read_roles(sql: &SqlConnection, declared: &DatabasesBody) -> Result<BTreeMap<String, Role>> {
+    // From PostgreSQL 16, a role's creator has a membership that only allows it to administer the role.
     let query = format!(
-        "SELECT rolname, rolcanlogin, rolpassword, pg_get_userbyid(roleid) AS member_of \
-         FROM pg_authid r LEFT JOIN pg_auth_members ON member = r.oid WHERE rolname = ANY ({})",
+        "SELECT rolname, rolcanlogin, rolpassword, pg_get_userbyid(roleid) AS member_of, \
+           EXISTS (SELECT FROM pg_roles s WHERE (s.rolsuper OR s.rolname ~ '^pg_.*_server_(files|program)$') \
+             AND pg_has_role(r.oid, s.oid, 'member')) AS is_privileged \
+         FROM pg_authid r LEFT JOIN pg_auth_members m ON member = r.oid \
+           AND NOT to_jsonb(m) @> jsonb_build_object('inherit_option', false, 'set_option', false) \
+         WHERE rolname = ANY ({})",
         name_array(declared.role_names())
     );
     let mut roles = BTreeMap::<String, Role>::new();
     for row in sql.rows("list the roles", &query).await? {
         let role = roles.entry(text(&row, "rolname").unwrap_or_default().to_string()).or_default();
         role.can_log_in = text(&row, "rolcanlogin") == Some("t");
+        role.is_privileged = text(&row, "is_privileged") == Some("t");
         role.verifier = text(&row, "rolpassword").unwrap_or_default().to_string();
         role.member_of.extend(text(&row, "member_of").map(String::from));
     }

@@ -10,6 +10,8 @@ use super::catalog::{Catalog, Database, Role};
 #[derive(Default)]
 pub(super) struct Plan {
     pub roles: Vec<Step>,
+    /// CREATE DATABASE cannot run in a transaction.
+    pub new_databases: Vec<Step>,
     pub databases: Vec<Step>,
     /// Each step with the database in which it runs.
     pub extensions: Vec<(String, Step)>,
@@ -52,7 +54,7 @@ impl Plan {
     /// The descriptions of all steps, in the order in which they run.
     pub fn changes(&self) -> Vec<String> {
         let extensions = self.extensions.iter().map(|(_, step)| step);
-        let steps = self.roles.iter().chain(&self.databases).chain(extensions);
+        let steps = self.roles.iter().chain(&self.new_databases).chain(&self.databases).chain(extensions);
         steps.map(|step| step.description.clone()).collect()
     }
 
@@ -95,7 +97,7 @@ impl Plan {
     /// Returns the database as the new step leaves it.
     fn create_database(&mut self, name: &str, wanted: &DeclaredDatabase) -> Database {
         let owner = wanted.owner.as_deref().map(|owner| format!(" OWNER {}", identifier(owner)));
-        self.databases.push(Step {
+        self.new_databases.push(Step {
             description: format!("create database \"{name}\""),
             statement: format!("CREATE DATABASE {}{}", identifier(name), owner.unwrap_or_default()),
         });
@@ -126,7 +128,13 @@ impl Plan {
                 statement: format!("GRANT CONNECT ON DATABASE {database} TO {}", identifier(role)),
             });
         }
-        // This follows the grants, so that the listed roles are never locked out.
+        if *owner != found.owner && !roles.contains(&found.owner) {
+            self.warnings.push(format!(
+                "role \"{}\" loses CONNECT on database \"{name}\" with its ownership, unless a membership \
+                 provides it. To keep it, add the role to connect",
+                found.owner
+            ));
+        }
         if found.is_public {
             self.databases.push(Step {
                 description: format!("revoke CONNECT on database \"{name}\" from PUBLIC"),
@@ -150,6 +158,15 @@ fn check_names(declared: &DatabasesBody, catalog: &Catalog) -> Result<(), CodedE
                 format!("role \"{name}\" does not exist"),
                 "Declare it, or correct its name",
             ));
+        }
+    }
+    for (name, wanted) in &declared.roles {
+        for group in wanted.member_of.iter().flatten() {
+            let is_member = catalog.roles.get(name).is_some_and(|role| role.member_of.contains(group));
+            if !is_member && catalog.roles.get(group).is_some_and(|group| group.is_privileged) {
+                let fact = format!("membership in \"{group}\" would let role \"{name}\" become a superuser");
+                return Err(invalid(fact, "Remove it from the declaration"));
+            }
         }
     }
     for name in declared.databases.values().flat_map(|database| &database.extensions) {
