@@ -97,13 +97,14 @@ fn soak_slot_of_a_stopped_consumer_is_kept_or_reported_on_18() {
                 let what = format!("the slot after a switchover, in round {round} of seed {}", random.seed);
                 wait_until(|| local_sql(&cluster, &first, exists) == "1", &what).await;
             }
-            if local_sql(&cluster, &first, exists) == "0" {
-                cluster
-                    .wait_until("the report", |s| s.problems.iter().any(|one| one.code == "TAN1107"))
-                    .await;
-                lost += 1;
-            } else {
+            // The agent may still be restoring the slot from its duplicate.
+            let has_slot = || local_sql(&cluster, &first, exists) == "1";
+            let is_reported = |status: &api::Status| status.problems.iter().any(|one| one.code == "TAN1107");
+            cluster.wait_until("the slot or the report", |status| has_slot() || is_reported(status)).await;
+            if has_slot() {
                 local_sql(&cluster, &first, READ);
+            } else {
+                lost += 1;
             }
             cluster.whole().await;
         }
@@ -124,7 +125,9 @@ fn soak_slot_at_wal_level_replica_survives_a_failover_on_19() {
                 .data_nodes()
                 .all(|n| try_local_sql(&cluster, n, sends).is_ok_and(|sends| sends == "f"))
         };
-        assert!(sends_no_feedback());
+        // A new cluster has the feedback on.
+        tanist(&cluster, &["settings", "set", "hot_standby_feedback="]);
+        wait_until(sends_no_feedback, "the feedback to end with the setting").await;
         check_synchronized_slot(&cluster).await;
         let leader = cluster.leader().await;
         assert_eq!(local_sql(&cluster, &leader, "SHOW wal_level"), "replica");
