@@ -2,6 +2,7 @@
 
 import json
 
+import psycopg
 from release import MIXED_SESSIONS, NO_WAIT, SHORT_SESSIONS, Release
 from stage import run
 
@@ -36,6 +37,31 @@ def settings(release: Release) -> None:
         assert release.show("temp_buffers") == {"8MB"}
         assert release.show("work_mem") == {"6MB"}, "the value of firstStart did not return"
         assert release.show("lock_timeout") == {"77s"}
+
+
+def roles_and_databases(release: Release) -> None:
+    def upgrade_with(password: str) -> None:
+        release.kubectl("delete", "secret", "billing", "--ignore-not-found")
+        release.kubectl("create", "secret", "generic", "billing", f"--from-literal=password={password}")
+        release.upgrade(
+            {
+                "roles": {"billing": {"passwordSecret": {"name": "billing", "key": "password"}}},
+                "databases": {"billing": {"owner": "billing", "extensions": ["citext"], "connect": []}},
+            }
+        )
+
+    def check_login(password: str) -> None:
+        with psycopg.connect(host=release.service, port=6432, user="billing", password=password) as connection:
+            assert connection.execute("select 'A'::citext = 'a'").fetchone() == (True,)
+
+    with release.keeping_pods(), release.writer.load(MIXED_SESSIONS):
+        for password in ["it's $(first)", "second"]:
+            upgrade_with(password)
+            check_login(password)
+        assert release.query("select has_database_privilege('billing', 'connect')") is False
+        release.check_refused({"databases": {"billing": {"owner": "nobody"}}}, "TAN0470")
+        release.upgrade({"roles": None, "databases": None})
+        check_login("second")
 
 
 def backup_repository(release: Release) -> None:

@@ -38,6 +38,7 @@ SHARED: list[Scenario] = [
     failures.lost_volume,
     failures.member_down,
     changes.settings,
+    changes.roles_and_databases,
     certificates.tls,
     changes.scale_down,
     proxies.sidecar,
