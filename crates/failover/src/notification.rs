@@ -36,8 +36,8 @@ pub struct ProblemChanges {
 
 #[derive(Debug)]
 struct Sighting {
-    /// `None` while the problem is undecided.
-    first: Option<Time>,
+    /// How long the problem has been present, without its brief absences. `None` while it is undecided.
+    lasted: Option<Duration>,
     last: Time,
 }
 
@@ -47,6 +47,8 @@ pub struct Notifier {
     /// How long a problem must last to be reported.
     delay: Duration,
     started: Time,
+    /// The time of the last observation.
+    observed: Time,
     record: Notified,
     has_heard_a_peer: bool,
     sightings: BTreeMap<ProblemKey, Sighting>,
@@ -63,6 +65,7 @@ impl Notifier {
             me,
             delay,
             started: now,
+            observed: now,
             record,
             has_heard_a_peer: false,
             sightings: BTreeMap::new(),
@@ -100,12 +103,18 @@ impl Notifier {
     /// Notes the current problems, and returns what the operator has not been told.
     pub fn observe(&mut self, problems: &BTreeMap<ProblemKey, Presence>, now: Time) -> ProblemChanges {
         let mut changes = ProblemChanges::default();
+        let interval = now.since(self.observed);
+        self.observed = now;
         for (key, presence) in problems {
-            let sighting = self.sightings.entry(key.clone()).or_insert(Sighting { first: None, last: now });
+            let sighting = self.sightings.entry(key.clone()).or_insert(Sighting { lasted: None, last: now });
             sighting.last = now;
             if *presence == Presence::Undecided {
-                sighting.first = None;
-            } else if now.since(*sighting.first.get_or_insert(now)) >= self.delay
+                sighting.lasted = None;
+                continue;
+            }
+            let lasted = sighting.lasted.map_or(Duration::ZERO, |before| before + interval);
+            sighting.lasted = Some(lasted);
+            if lasted >= self.delay
                 && !self.record.open.contains(key)
                 && (key.path().is_empty() || self.record.open.len() + changes.begun.len() < OPEN_MAX)
             {

@@ -77,6 +77,15 @@ fn brief_and_planned_problems_are_not_reported() {
 }
 
 #[test]
+fn time_between_brief_problems_does_not_count() {
+    let mut members = Members::new();
+    let mut repeat =
+        |times| -> String { (0..times).map(|_| members.run(1, PRESENT) + &members.run(8, None)).collect() };
+    assert_eq!(repeat(5), "", "a few planned pauses in a row");
+    assert_eq!(repeat(20), "0+", "the briefest problem is reported if it keeps returning");
+}
+
+#[test]
 fn flapping_problem_is_reported_once_and_does_not_end_while_it_is_hidden() {
     let mut members = Members::new();
     let messages: String = (0..20).map(|_| members.run(3, PRESENT) + &members.run(5, None)).collect();
