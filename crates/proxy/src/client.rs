@@ -566,7 +566,7 @@ impl Client {
         self.session.limit_pipeline(if stops { 1 } else { window });
         let source = self.socket.input.filled();
         let backend = self.server.as_mut().map(|s| &mut s.backend);
-        self.session.refuse_pins(self.pool.refuses_pins.get());
+        self.session.refuse_pins(self.pool.share.refuses_pins());
         let was_busy = self.session.is_busy();
         let taken = self.session.front(&mut statement_cache, backend, source, &mut out);
         if let Some(statement) = self.session.take_administration() {

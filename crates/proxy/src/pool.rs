@@ -117,9 +117,6 @@ pub struct Pool {
     /// The servers at which a login has recently failed.
     pub backoff: Backoff,
     pub functions: Rc<RefCell<FunctionCache>>,
-    /// Whether statements that would pin one more client to a server connection are refused, because
-    /// connections are scarce.
-    pub refuses_pins: Cell<bool>,
     /// The configuration turns fresh reads on for the pool's clients.
     pub fresh_reads: Cell<bool>,
 }
@@ -156,7 +153,6 @@ impl Pool {
             timeouts: Cell::new(config.timeouts(&key.database, &key.user)),
             backoff: Backoff::default(),
             functions: Rc::new(functions::cache(ctx, &key).into()),
-            refuses_pins: Cell::new(false),
             fresh_reads: Cell::new(config.has_fresh_reads(&key.database, &key.user)),
             key,
         })

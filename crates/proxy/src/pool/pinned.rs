@@ -41,9 +41,10 @@ impl PoolContext {
         });
         for pool in self.pools() {
             let count = servers.iter().filter(|server| Rc::ptr_eq(&server.pool, &pool)).count();
+            // The count lets the pool open more connections, so all threads must learn of a refusal first.
+            pool.decide_on_pins(self);
             pool.share.set_pinned(self.index, count);
-            pool.refuses_pins.set(pool.lacks_room_for_pins(self));
-            if pool.refuses_pins.get() && pool.share.pinned() > 0 {
+            if pool.share.refuses_pins() && pool.share.pinned() > 0 {
                 // Only the catalog query of a login check detects that other clients have left the server.
                 tokio::task::spawn_local(async move { pool.check_login().await });
             }
@@ -52,7 +53,7 @@ impl PoolContext {
 }
 
 impl Pool {
-    fn lacks_room_for_pins(&self, ctx: &PoolContext) -> bool {
+    fn decide_on_pins(&self, ctx: &PoolContext) {
         let routing = ctx.routing.borrow();
         let servers = routing.candidates(self.route_request.get());
         ctx.global.scheduler.change(|scheduler| {
@@ -60,7 +61,8 @@ impl Pool {
                 let limits = scheduler.limits(&self.key.user, &self.key.database, server);
                 scheduler.refuses_pins(limits, self.share.size())
             };
-            !servers.is_empty() && servers.iter().all(refuses)
-        })
+            // Under the lock, an older decision of another thread cannot replace this one.
+            self.share.set_refuses_pins(!servers.is_empty() && servers.iter().all(refuses));
+        });
     }
 }
