@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::{Instant, SystemTime};
 
 use route::session::SessionCounters;
-use route::{Pins, Session};
+use route::{Pin, Pins, Session};
 use wire::start::Replication;
 
 use crate::base::stats::{PoolStat, PoolTotals};
@@ -78,6 +78,15 @@ impl ClientInfo {
             open_since: Cell::new(None),
             idle_since: Cell::new(now),
         })
+    }
+
+    /// Says why the client is pinned. A request for an advisory lock pins it before the lock is granted.
+    #[must_use]
+    pub fn describe(&self, pin: Pin) -> String {
+        if pin == Pin::AdvisoryLock && self.awaits_lock.get() {
+            return "has requested an advisory lock".to_string();
+        }
+        pin.to_string()
     }
 
     /// Copies the session's state, and adds its activity since the last call to the pool's counters.

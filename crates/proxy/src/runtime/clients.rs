@@ -57,7 +57,7 @@ fn on_thread(reactor: &Reactor, ClientQuestion { action, filter }: &ClientQuesti
             continue;
         };
         if let Some(server) = servers.get(&client.info.server.get()) {
-            session.pins = client.info.pins.get().iter().map(|pin| pin.to_string()).collect();
+            session.pins = client.info.pins.get().iter().map(|pin| client.info.describe(pin)).collect();
             session.backend = Some(process(server));
             if disconnects {
                 server.close_needed.set(true);

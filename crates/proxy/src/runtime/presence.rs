@@ -163,7 +163,7 @@ fn pinned_clients(reactor: &Reactor) -> (Vec<PinnedClients>, u64) {
                 user: printable(&client.pool.key.user),
                 database: printable(&client.pool.key.database),
                 application: printable(&client.info.application_name),
-                reason: pin.to_string(),
+                reason: client.info.describe(pin),
                 on_primary,
                 movable: can_move && pin.is_movable() && (!is_long || client.info.awaits_lock.get()),
             });
