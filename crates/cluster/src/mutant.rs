@@ -100,6 +100,8 @@ mutants! {
     HandicapIgnored "handicap-ignored" "A member that cannot serve or sorts differently ranks like any other.",
     FailureForgotten "failure-forgotten" "A member whose promotion failed ranks like any other.",
     PassedOverLost "passed-over-lost" "In async mode, the WAL of a member that is passed over is not fetched.",
+    FetchHasty "fetch-hasty" "A candidate fetches WAL before the other standbys have had time to answer.",
+    FetchOvertaken "fetch-overtaken" "A member is elected while another one fetches WAL beyond its position.",
     RewindTrusted "rewind-trusted" "A rewound member is not checked for divergence.",
     ManualDiscarded "manual-discarded" "Commits after a manual promotion are rewound without a request.",
     ManualUnplaced "manual-unplaced" "A manually promoted member has no position.",

@@ -135,6 +135,12 @@ pub struct Report {
 }
 
 impl Report {
+    /// Whether the member is fetching WAL for an election.
+    #[must_use]
+    pub fn is_fetching_wal(&self) -> bool {
+        self.progress.as_ref().is_some_and(|progress| progress.what == FAST_FORWARD)
+    }
+
     /// The timeline histories in this report. Their order is part of the protocol between agents.
     pub fn histories_mut(&mut self) -> impl Iterator<Item = &mut Lineage> {
         let server = self.server.iter_mut().map(|server| &mut server.lineage);
@@ -546,3 +552,5 @@ pub struct Progress {
 
 /// The value of `Progress::what` while a standby reads from the WAL archive.
 pub const FROM_ARCHIVE: &str = "archive";
+/// The value of `Progress::what` while a candidate fetches WAL for an election.
+pub const FAST_FORWARD: &str = "fast-forward";

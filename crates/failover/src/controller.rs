@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use cluster::command::{Change, MemberState};
-use cluster::report::{LeaderReport, Progress, Report, ServerReport, VolumeFault, WalTrust};
+use cluster::report::{FAST_FORWARD, LeaderReport, Progress, Report, ServerReport, VolumeFault, WalTrust};
 use cluster::standby_cluster::SourceProbe;
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, ElectionState, MemberId, NodeId, Term, Time};
@@ -393,7 +393,7 @@ impl Controller {
                 if let Action::Fence { term } = action {
                     self.local.fencing = self.local.fencing.filter(|(t, _)| *t == term).or(Some((term, now)));
                 }
-                self.local.progress = None;
+                self.local.progress = initial_progress(&action);
                 // This action may disconnect the standby, so its upstream must be set again afterward.
                 if !retry::leaves_following(&action) {
                     self.local.following = None;
@@ -499,6 +499,13 @@ fn ms_of(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// The election waits for a member that fetches WAL, so the others must learn of that before any WAL has arrived.
+fn initial_progress(action: &Action) -> Option<Progress> {
+    let Action::FastForward { holder, to, .. } = action else { return None };
+    let detail = alloc::format!("WAL up to {to} from {}", holder.node);
+    Some(Progress { what: FAST_FORWARD.into(), percent: None, detail })
+}
+
 /// Whether the report has changed in a way that affects the decisions of other members.
 fn differs(old: &Report, new: &Report) -> bool {
     let (before, after) = (old.server.as_ref(), new.server.as_ref());
@@ -510,6 +517,7 @@ fn differs(old: &Report, new: &Report) -> bool {
         || old.grant != new.grant
         || old.suspects.is_some() != new.suspects.is_some()
         || old.wants_out != new.wants_out
+        || old.is_fetching_wal() != new.is_fetching_wal()
         || before.map(|s| (s.state, &s.lineage, s.streaming))
             != after.map(|s| (s.state, &s.lineage, s.streaming))
         || leading(old) != leading(new)

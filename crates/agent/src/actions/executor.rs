@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use cluster::election_state::{PendingPromotion, RebuildMethod};
 use cluster::epoch::Purpose;
-use cluster::report::{Progress, RecruitReply};
+use cluster::report::{FAST_FORWARD, Progress, RecruitReply};
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Lineage, Lsn, MemberId, Position, SyncRule, Term, Time};
 use failover::{ActionError, ActionOutcome, ControllerEvent};
@@ -264,7 +264,7 @@ impl ActionContext {
             u8::try_from(at.bytes_past(range.from).saturating_mul(100) / whole).ok()
         };
         let progress = |at| {
-            let what = "fast-forward".to_string();
+            let what = FAST_FORWARD.to_string();
             let detail = format!("WAL up to {} from {}", range.to, range.holder.node);
             self.report_progress(Progress { what, percent: percent(at), detail });
         };

@@ -27,7 +27,9 @@ use crate::verdict::WaitReason;
 pub(crate) const ELECT_GRACE: Duration = Duration::from_millis(40);
 /// Replaces `ELECT_GRACE` if the failed primary would otherwise be elected or be a required standby. Waiting
 /// longer for a running standby is faster than waiting for the failed server to start.
-const FAILED_GRACE: Duration = Duration::from_millis(400);
+pub(crate) const FAILED_GRACE: Duration = Duration::from_millis(400);
+/// If the best candidate has not finished fetching WAL after this long, the others try too, or are elected.
+pub(crate) const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long other agents wait for the election's coordinator before proposing `Elect` themselves. Each adds
 /// its own `View::turn_ms`.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_millis(600);
@@ -117,8 +119,21 @@ pub fn ballot(view: &View<'_>) -> Result<Change, WaitReason> {
     if !is_settled(view, &all, if opens_at_once { ELECT_GRACE } else { FAILED_GRACE }) {
         return Err(WaitReason::Candidate);
     }
+    if would_strand_a_fetcher(view, &all, base) {
+        return Err(WaitReason::Candidate);
+    }
     let tli = view.state.timeline_after(&best.lineage);
     Ok(Change::Elect(Ballot { term, leader, evidence: all, rule, parent_tli, tli }))
+}
+
+/// Whether a member may be fetching WAL beyond `base`. It could not follow a primary that starts there, although the
+/// opening rule would count on it, so writes would wait until it had been cloned again.
+fn would_strand_a_fetcher(view: &View<'_>, all: &[Evidence], base: Position) -> bool {
+    let is_early = view.timers.recruited_since.is_none_or(|t| view.now.since(t) < FIRST_FETCH_TIMEOUT);
+    is_early
+        && all.iter().any(|e| e.position > Some(base))
+        && all.iter().any(|e| handicap::is_fetching(view, &e.member))
+        && !on(Mutant::FetchOvertaken)
 }
 
 pub(crate) fn candidate<'a>(

@@ -5,6 +5,7 @@ use core::time::Duration;
 use cluster::command::Evidence;
 use cluster::mutant::{Mutant, on};
 use cluster::recruited::is_valid;
+use cluster::report::Report;
 use cluster::{Action, Durability, MemberId, Position};
 
 use crate::election::ranking::handicap;
@@ -48,8 +49,7 @@ pub(crate) fn is_fetching(view: &View<'_>, member: &MemberId) -> bool {
     if member.node == view.me.node {
         return matches!(view.running, Some(Action::FastForward { .. }));
     }
-    let report = view.fresh(member, view.timing().suspicion_ms);
-    report.and_then(|r| r.progress.as_ref()).is_some_and(|p| p.what == "fast-forward")
+    view.fresh(member, view.timing().suspicion_ms).is_some_and(Report::is_fetching_wal)
 }
 
 /// Whether `member` has the WAL of `holder` or could fetch it, or has yet to answer.
