@@ -27,8 +27,8 @@ use super::listener::{ConnectionInfo, READ_LIMIT};
 use super::origin;
 use super::reply::problem;
 use agent::base::requester::REQUESTER;
+use api::BODY_BYTES_MAX;
 
-pub const BODY_BYTES_MAX: usize = 64 * 1024;
 /// How many bytes of a request body are kept if the sender may change nothing. Only the dashboard's
 /// login reads such a body.
 const UNTRUSTED_BYTES_KEPT: usize = 4 * 1024;

@@ -8,6 +8,8 @@ use host_config::{NAME_BYTES_MAX, is_reserved_database, is_reserved_role};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::BODY_BYTES_MAX;
+
 /// The error code of a declaration that is refused before anything changes.
 pub const INVALID: &str = "TAN0470";
 /// The error code of a change that PostgreSQL has rejected.
@@ -16,8 +18,6 @@ pub const REJECTED: &str = "TAN0471";
 pub const INTERRUPTED: &str = "TAN0472";
 
 const PASSWORD_BYTES_MAX: usize = 1024;
-/// The limit of every request to the API.
-const BODY_BYTES_MAX: usize = 64 * 1024;
 /// The predefined roles whose members can make themselves superusers.
 const SERVER_ACCESS_ROLES: [&str; 3] =
     ["pg_execute_server_program", "pg_read_server_files", "pg_write_server_files"];

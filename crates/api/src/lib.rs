@@ -31,3 +31,6 @@ pub use node_stats::NodeStats;
 pub use route::routes::{self, Routes};
 pub use route::{lease, readable};
 pub use status::Status;
+
+/// The size limit for the body of every request.
+pub const BODY_BYTES_MAX: usize = 64 * 1024;

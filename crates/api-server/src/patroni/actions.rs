@@ -24,7 +24,6 @@ use tokio::time::{Instant, sleep};
 
 use super::ApiState;
 use super::node::LocalNode;
-use crate::access::BODY_BYTES_MAX;
 use crate::reply::{HttpResult, Request, submit};
 use crate::v1::{members, operations, switchover};
 use agent::base::clock;
@@ -46,7 +45,7 @@ async fn refused(answer: Response, as_patroni: StatusCode) -> Response {
         StatusCode::CONFLICT => as_patroni,
         other => other,
     };
-    let bytes = to_bytes(answer.into_body(), BODY_BYTES_MAX).await.unwrap_or_default();
+    let bytes = to_bytes(answer.into_body(), api::BODY_BYTES_MAX).await.unwrap_or_default();
     let message = serde_json::from_slice(&bytes).map_or_else(
         |_| String::from_utf8_lossy(&bytes).into_owned(),
         |p: Problem| format!("{}: {}. {}", p.code, p.what, p.advice),
