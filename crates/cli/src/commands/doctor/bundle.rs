@@ -60,9 +60,16 @@ pub async fn write(
     output::finish(globals.json, &document, &format!("{notes}Wrote {}. {caution}", path.display()))
 }
 
-/// Only the codes and hosts, because a finding can quote a configuration file and no agent has scrubbed it.
+/// Leaves out the text, because a finding can quote a configuration file and no agent has scrubbed it.
 fn summary(diagnosis: &Diagnosis) -> String {
-    diagnosis.findings.iter().map(|found| format!("{} {}\n", found.code, found.subject)).join("")
+    let mut text =
+        "The findings of 'tanist doctor', most severe first. Their text is omitted, because it can quote a \
+        configuration file.\nThe manual explains each code under \"Error codes\" (docs/reference/errors).\n\n"
+            .to_string();
+    for found in &diagnosis.findings {
+        text += &format!("{} {} {}\n", found.severity, found.code, found.subject);
+    }
+    text
 }
 
 fn save(path: &Path, files: &BTreeMap<String, String>) -> io::Result<()> {
