@@ -13,7 +13,8 @@ use itertools::Itertools;
 
 use crate::observed::Observed;
 
-const BRING_STANDBY_BACK: &str = "bring a standby back online; it becomes synchronous again automatically";
+const BRING_STANDBY_BACK: &str =
+    "bring a standby back online or add one; it becomes synchronous automatically";
 const RELAX: &str = "bring the standby back online, or commit without it: run 'tanist settings set \
     durability=quorum-relaxed', which requires a majority of the members";
 const WITHIN_ZONE: &str = "bring a standby in another zone back online, or commit within this zone, which loses \
