@@ -73,3 +73,5 @@
       when:
         - tanist_roles | length > 0 or tanist_databases | length > 0
         - _tanist_is_running or not ansible_check_mode
+        # Check mode does not install the new package, and the old one may lack the command.
+        - not (ansible_check_mode and (_tanist_upload is changed or _tanist_plan.upgrade))
