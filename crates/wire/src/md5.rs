@@ -43,5 +43,6 @@ pub fn verify(stored: &str, salt: [u8; SALT_BYTES], answer: &[u8]) -> bool {
 
 /// PostgreSQL's `pg_md5_encrypt`.
 fn encrypt(secret: &[u8], salt: &[u8]) -> String {
-    alloc::format!("{PREFIX}{:x}", Md5::new().chain_update(secret).chain_update(salt).finalize())
+    let digest = Md5::new().chain_update(secret).chain_update(salt).finalize();
+    alloc::format!("{PREFIX}{:032x}", u128::from_be_bytes(digest.into()))
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::http::request::Parts;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit as _, Mac};
 use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 
@@ -31,8 +31,12 @@ pub fn region(head: &Parts, body: &[u8]) -> Result<String> {
     let names = field("SignedHeaders=")?;
     let line = |name| format!("{name}:{}\n", Vec::from_iter(header(name).split_whitespace()).join(" "));
     let headers: String = names.split(';').map(line).collect();
-    let request =
-        format!("{}\n{}\n\n{headers}\n{names}\n{:x}", head.method, head.uri.path(), Sha256::digest(body));
+    let request = format!(
+        "{}\n{}\n\n{headers}\n{names}\n{}",
+        head.method,
+        head.uri.path(),
+        hex::encode(Sha256::digest(body))
+    );
     if sign(&request, header("x-amz-date"), scope) != field("Signature=")? {
         let message = "The request signature we calculated does not match the signature you provided.";
         return Err(Error::new(403, "SignatureDoesNotMatch", message));
@@ -52,7 +56,7 @@ pub fn token_is_valid(token: &str, endpoint: &str, user: &str, region: &str, now
     let scope = format!("{}/{region}/rds-db/aws4_request", signed.strftime("%Y%m%d"));
     let pairs = fields.iter().filter(|(name, _)| *name != "X-Amz-Signature");
     let query = Vec::from_iter(pairs.map(|(name, value)| format!("{name}={}", encode(value)))).join("&");
-    let request = format!("GET\n/\n{query}\nhost:{endpoint}\n\nhost\n{:x}", Sha256::digest(""));
+    let request = format!("GET\n/\n{query}\nhost:{endpoint}\n\nhost\n{}", hex::encode(Sha256::digest("")));
     field("Action") == "connect"
         && field("DBUser") == user
         && field("X-Amz-Credential") == format!("{ACCESS_KEY_ID}/{scope}")
@@ -68,7 +72,7 @@ fn encode(text: &str) -> String {
 }
 
 fn sign(request: &str, date: &str, scope: &str) -> String {
-    let text = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{:x}", Sha256::digest(request));
+    let text = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", hex::encode(Sha256::digest(request)));
     let mac = |key: &[u8], text: &str| {
         Hmac::<Sha256>::new_from_slice(key)
             .expect("any length is a key")
@@ -77,7 +81,7 @@ fn sign(request: &str, date: &str, scope: &str) -> String {
             .into_bytes()
     };
     let secret = format!("AWS4{SECRET_ACCESS_KEY}").into_bytes();
-    format!("{:x}", mac(&scope.split('/').fold(secret, |key, part| mac(&key, part).to_vec()), &text))
+    hex::encode(mac(&scope.split('/').fold(secret, |key, part| mac(&key, part).to_vec()), &text))
 }
 
 #[cfg(test)]

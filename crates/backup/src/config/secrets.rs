@@ -10,7 +10,7 @@ use crate::error::Error;
 
 /// A digest by which members can compare their keys.
 pub fn key_fingerprint(file: &str, salt: u64) -> Result<String, Error> {
-    Ok(format!("{:x}", Sha256::digest(format!("{salt} {}", key(file)?.unwrap_or_default()))))
+    Ok(hex::encode(Sha256::digest(format!("{salt} {}", key(file)?.unwrap_or_default()))))
 }
 
 pub(super) fn key(file: &str) -> Result<Option<String>, Error> {

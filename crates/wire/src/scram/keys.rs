@@ -9,7 +9,7 @@
 //! The ClientKey allows logging in, the ServerKey allows impersonating the server, and the StoredKey allows
 //! neither. Keys are compared in constant time and hidden from `Debug`.
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit as _, Mac};
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use cluster::state::StoreId;
 use cluster::{NodeId, Term};
 use failover::founding::{Applicant, Declaration, PledgeRequest};
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit as _, Mac};
 use host_config::HostConfig;
 use peers::enrollment::ChannelBinding;
 use peers::{PeersError, unverified};
