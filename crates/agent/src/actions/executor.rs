@@ -268,7 +268,9 @@ impl ActionContext {
             let detail = format!("WAL up to {} from {}", range.to, range.holder.node);
             self.report_progress(Progress { what, percent: percent(at), detail });
         };
-        fetch(&self.peers, &holder.addresses.peers, range, ours, &self.local, progress).await?;
+        // A primary that was elected meanwhile may lack this WAL, and the standby could then not follow it.
+        let is_needed = || self.view.state().leadership.phase == Phase::Revoking;
+        fetch(&self.peers, &holder.addresses.peers, range, ours, &self.local, progress, is_needed).await?;
         self.recruit(term).await
     }
 

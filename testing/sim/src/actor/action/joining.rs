@@ -2,11 +2,13 @@
 
 use cluster::election_state::RebuildMethod;
 use cluster::report::ServerState;
+use cluster::state::Phase;
 use cluster::{Lsn, MemberId, Term};
 use failover::ActionOutcome;
 
 use super::{StepResult, done, failed};
 use crate::base::clock::ms;
+use crate::base::mutation::Env;
 use crate::base::network::HostIndex;
 use crate::base::server::{Obstacle, Process, SyncStandbyNames};
 use crate::base::wal::Wal;
@@ -193,6 +195,10 @@ impl World {
         }
         if step == 0 {
             return StepResult::Step(self.random_duration(ms(20), ms(300)) + self.fsync(at));
+        }
+        if self.seen_by(at).leadership.phase != Phase::Revoking && !self.has_mutation(Env::FetchInstalledLate)
+        {
+            return failed("the election has ended", false);
         }
         let mut theirs = self.hosts[from].server.wal.clone();
         if theirs.end() < to {
