@@ -27,14 +27,8 @@ const DAMAGED: &str = "TAN1200";
 type Finding = (String, String, u32);
 
 /// Runs `tanist verify` at full speed, and returns what it blames for certain.
-pub fn verify(cluster: &TestCluster, args: &[&str]) -> BTreeSet<Finding> {
-    let document = cluster.stage.document();
-    let mut command = Command::new(&cluster.stage.plan.binary);
-    command.args(["--api", &document.api.join(","), "--token-file"]).arg(&document.token_file);
-    let output = command.args(["verify", "--json", "--rate", "0"]).args(args).output().unwrap();
-    let result: Verification =
-        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
-    assert_eq!(result.outcome, Some(Outcome::Completed), "{result:?}");
+fn verify(cluster: &TestCluster, args: &[&str]) -> BTreeSet<Finding> {
+    let (result, exit_code) = run_verify(cluster, args);
     let mut found = BTreeSet::new();
     for member in &result.members {
         assert!(member.is_included && member.damage.iter().all(|damage| damage.is_certain), "{member:?}");
@@ -42,8 +36,30 @@ pub fn verify(cluster: &TestCluster, args: &[&str]) -> BTreeSet<Finding> {
             member.damage.iter().map(|one| (member.name.clone(), one.file.clone(), one.block.unwrap_or(0))),
         );
     }
-    assert_eq!(output.status.code(), Some(if found.is_empty() { 0 } else { 3 }));
+    assert_eq!(exit_code, Some(if found.is_empty() { 0 } else { 3 }));
     found
+}
+
+/// Requires that no run finds damage, and that one includes all members. A standby is left out while it restarts,
+/// which it may do unasked after a clone or a rewind, to load a logical slot.
+pub async fn wait_until_all_copies_are_verified(cluster: &TestCluster) {
+    let includes_all = || {
+        let (result, exit_code) = run_verify(cluster, &[]);
+        assert!(result.members.iter().all(|member| member.damage.is_empty()), "{result:?}");
+        result.members.iter().all(|member| member.is_included) && exit_code == Some(0)
+    };
+    wait_until(includes_all, "a verification of all members").await;
+}
+
+fn run_verify(cluster: &TestCluster, args: &[&str]) -> (Verification, Option<i32>) {
+    let document = cluster.stage.document();
+    let mut command = Command::new(&cluster.stage.plan.binary);
+    command.args(["--api", &document.api.join(","), "--token-file"]).arg(&document.token_file);
+    let output = command.args(["verify", "--json", "--rate", "0"]).args(args).output().unwrap();
+    let result: Verification =
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+    assert_eq!(result.outcome, Some(Outcome::Completed), "{result:?}");
+    (result, output.status.code())
 }
 
 fn show(cluster: &TestCluster) -> Verification {

@@ -88,7 +88,7 @@ pub async fn verify(life: &Life) {
     if let Some(west) = &life.west {
         west.wait_until_equal(cluster).await;
     }
-    assert_eq!(crate::damage::verify(cluster, &[]), Default::default());
+    crate::damage::wait_until_all_copies_are_verified(cluster).await;
 
     cluster.wait_until("a status without problems", |s| s.problems.is_empty() && s.proxies.len() == 1).await;
     wait_until_doctor_finds_nothing(cluster).await;
