@@ -125,7 +125,9 @@ async fn lost_segment_is_missed_after_a_restart(cluster: &TestCluster) {
 async fn loss_needs_a_request(cluster: &TestCluster) {
     let [primary, one, other] = roles(cluster).await;
     let held = [&one, &other].map(|standby| hold_back(cluster, &primary, standby));
-    let insert = "SET synchronous_commit = local; INSERT INTO orders VALUES ('third' || '-marker'), ('last')";
+    // The message completes the marker's page. The primary would otherwise write it again, which undoes the damage.
+    let insert = "SET synchronous_commit = local; INSERT INTO orders VALUES ('third' || '-marker'), ('last'); \
+        SELECT pg_logical_emit_message(true, 'padding', repeat('x', 8192))";
     local_sql(cluster, &primary, insert);
     damage(cluster, &primary, "third-marker");
     drop(held);
