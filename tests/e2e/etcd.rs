@@ -60,7 +60,8 @@ fn restored_etcd_is_rejected_until_force_new_store() {
         etcd.kill(0);
         etcd.copy(0, "e0", "snapshot");
         etcd.run(0);
-        tanist(&cluster, &["pause"]);
+        // etcd may take longer to start than an agent waits for it.
+        wait_until(|| try_tanist(&cluster, &["pause"]).is_ok(), "a change in the restarted etcd").await;
         tanist(&cluster, &["resume"]);
         etcd.kill(0);
         etcd.copy(0, "snapshot", "e0");
