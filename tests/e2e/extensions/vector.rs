@@ -82,6 +82,10 @@ fn a_member_without_the_library_is_passed_over_despite_its_priority() {
         sql(&cluster, &first, "CREATE DATABASE shop");
         stdout(&mut in_shop(&cluster, &first, CREATE));
         wait_until_reported(&cluster, &lacking).await;
+        // The other standby may have named the library before this one has replayed the table.
+        let has_table =
+            || in_shop(&cluster, &lacking, "SELECT 'items'::regclass").output().unwrap().status.success();
+        wait_until(has_table, "the table on the member without the library").await;
         assert_fails(in_shop(&cluster, &lacking, NEAREST), "could not access file");
         let is_other = |s: &Status| s.outlook.successor.as_ref().is_some_and(|n| n != lacking.name.as_str());
         cluster.wait_until("another successor", is_other).await;
