@@ -18,6 +18,11 @@ fn dig(port: u16, asked: &[&str]) -> String {
     String::from_utf8(command.output().unwrap().stdout).unwrap()
 }
 
+/// Like `dig`, for a query that is not repeated, and so must outlast a delay of the server.
+fn dig_patiently(port: u16, asked: &[&str]) -> String {
+    dig(port, &[&["+time=30"], asked].concat())
+}
+
 const KEY: &str =
     "key \"tanist\" { algorithm hmac-sha256; secret \"dGhlIGtleSBvZiBhIHRlc3QgYW5kIG5vIG90aGVy\"; };\n";
 
@@ -76,12 +81,12 @@ fn built_in_and_external_dns_follow_the_primary() {
             wait_until(|| leads_to(other, "db.shop.test", &node), "the leader at the name server").await;
         };
         both(cluster.leader().await).await;
-        assert_eq!(dig(port, &["+short", "primary.db.test"]), "127.0.0.1\n");
-        let denied = dig(port, &["+tcp", "nobody.db.test"]);
+        assert_eq!(dig_patiently(port, &["+short", "primary.db.test"]), "127.0.0.1\n");
+        let denied = dig_patiently(port, &["+tcp", "nobody.db.test"]);
         assert!(denied.contains("status: NXDOMAIN") && denied.contains(" aa "), "{denied}");
-        assert!(dig(port, &["+noedns", "elsewhere.test"]).contains("status: REFUSED"));
-        assert!(dig(port, &["+edns=1", "+noednsneg", "db.test"]).contains("status: BADVERS"));
-        assert!(dig(port, &["axfr", "db.test"]).contains("Transfer failed"));
+        assert!(dig_patiently(port, &["+noedns", "elsewhere.test"]).contains("status: REFUSED"));
+        assert!(dig_patiently(port, &["+edns=1", "+noednsneg", "db.test"]).contains("status: BADVERS"));
+        assert!(dig_patiently(port, &["axfr", "db.test"]).contains("Transfer failed"));
 
         cluster.hand_over().await;
         let next = cluster.leader().await;
@@ -92,7 +97,7 @@ fn built_in_and_external_dns_follow_the_primary() {
         wait_until(standbys, "both standbys in the DNS").await;
         cluster.lose_leader().await;
         both(cluster.leader().await).await;
-        assert_eq!(dig(other, &["+short", "www.shop.test"]), "10.0.0.9\n", "an unrelated record");
+        assert_eq!(dig_patiently(other, &["+short", "www.shop.test"]), "10.0.0.9\n", "an unrelated record");
         cluster.end().await;
     });
 }
