@@ -1,6 +1,7 @@
 //! Clients that connect through the distribution's HAProxy or PgBouncer.
 
 use std::fs::{self, File};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -92,6 +93,8 @@ fn haproxy_clients_reach_the_new_primary_after_a_switchover_and_a_failover() {
         assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
         assert!(checked.stderr.is_empty(), "{}", String::from_utf8_lossy(&checked.stderr));
         let _haproxy = SidecarProcess::start("haproxy", &["-db", "-f", &path], &dir.join("haproxy.log"));
+        // `tanist steer` logs an error if HAProxy is slow to start.
+        wait_until(|| UnixStream::connect(&socket).is_ok(), "HAProxy's Runtime API").await;
         let section = format!("\n[haproxy]\nsocket = {socket:?}\nsection = \"playground_write\"\n");
         let steerer = steer(&cluster, &dir, &section);
         cluster.redirect_load(&at_port(&cluster, write_port), 200).await;
