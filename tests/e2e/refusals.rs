@@ -123,11 +123,12 @@ fn alter_system_on_managed_settings_is_reverted() {
             local_sql(&cluster, &leader, &format!("ALTER SYSTEM SET {set}"));
         }
         local_sql(&cluster, &leader, "SELECT pg_reload_conf()");
-        let ours = || try_local_sql(&cluster, &leader, show).is_ok_and(|now| now == before);
-        wait_until(ours, "the rule to be ours again").await;
-        for (name, value) in [("fsync", "on"), ("restart_after_crash", "off")] {
-            assert_eq!(local_sql(&cluster, &leader, &format!("SHOW {name}")), value);
-        }
+        // The agent may revert the statements one at a time.
+        let all = "SELECT current_setting('synchronous_standby_names'), current_setting('fsync'), \
+                   current_setting('restart_after_crash')";
+        let expected = format!("{before}|on|off");
+        let ours = || try_local_sql(&cluster, &leader, all).is_ok_and(|now| now == expected);
+        wait_until(ours, "all three settings to be reverted").await;
         assert_eq!(cluster.term().await, term, "unexpected election");
         cluster.end().await;
     });
