@@ -7,7 +7,23 @@ use playground::layout::PlannedNode;
 
 use crate::harness::{
     FULL_COPY, REWIND, TestCluster, local_sql, require_root, run_test, try_local_sql, wait_until,
+    wait_until_async,
 };
+
+/// Waits until `node` has left the synchronous standbys after revision `since`. It may have rejoined them already,
+/// in which case only the history shows its absence.
+pub async fn wait_until_it_has_left_the_sync_set(cluster: &TestCluster, node: &PlannedNode, since: u64) {
+    let name = node.name.as_str();
+    let lacks_it = |event: &str| event.starts_with("synchronous standbys: ") && !event.contains(name);
+    let has_left = async || {
+        if cluster.stage.status().await.is_some_and(|s| s.sync.names.iter().all(|n| n != name)) {
+            return true;
+        }
+        let history = cluster.stage.client().history_since(since).await.unwrap_or_default();
+        history.iter().any(|entry| lacks_it(&entry.what))
+    };
+    wait_until_async(has_left, "its removal from the sync set").await;
+}
 
 #[test]
 fn reinit_reclones_a_standby_while_writes_continue() {
@@ -16,11 +32,7 @@ fn reinit_reclones_a_standby_while_writes_continue() {
         cluster.full_load().await;
         let (standby, since) = (cluster.standby().await, cluster.revision().await);
         cluster.reinit(&standby).await;
-        cluster
-            .wait_until("its removal from the sync set", |s| {
-                !s.sync.names.contains(&standby.name.to_string())
-            })
-            .await;
+        wait_until_it_has_left_the_sync_set(&cluster, &standby, since).await;
         cluster.writes_flow().await;
         let line = cluster.wait_until_rejoined(&standby, since).await;
         assert!(line.contains(FULL_COPY), "{line}");

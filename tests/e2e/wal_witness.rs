@@ -5,6 +5,7 @@ use playground::layout::{ClusterOptions, PlannedNode};
 
 use crate::damaged_wal::{has_problem, hold_back};
 use crate::harness::{TestCluster, local_sql, require_root, run_test};
+use crate::members::wait_until_it_has_left_the_sync_set;
 
 async fn begin(name: &str, ask: impl FnOnce(&mut ClusterOptions)) -> TestCluster {
     let cluster = TestCluster::begin_with(name, |options| {
@@ -104,6 +105,7 @@ fn wiped_wal_witness_leaves_and_rejoins_the_synchronous_set() {
     run_test(async {
         let cluster = begin("wal-lost", |_| {}).await;
         let (witness, term) = (witness(&cluster), cluster.term().await);
+        let since = cluster.revision().await;
         cluster.full_load().await;
         fault::kill_node(&cluster.stage, &witness);
         cluster.writes_flow().await;
@@ -111,7 +113,7 @@ fn wiped_wal_witness_leaves_and_rejoins_the_synchronous_set() {
         cluster.stage.start(&witness).unwrap();
         // The witness must first leave the synchronous standbys, because it has lost WAL that it
         // acknowledged.
-        cluster.wait_until("its removal from the sync set", |s| s.sync.names.iter().all(|n| n != "w1")).await;
+        wait_until_it_has_left_the_sync_set(&cluster, &witness, since).await;
         cluster.whole().await;
         assert_eq!(cluster.term().await, term, "unexpected election");
         cluster.lose_leader().await;
