@@ -44,7 +44,7 @@ fn strict_reads_wait_without_a_lease_and_survive_failovers() {
         let url = cluster.stage.document().write_url;
         let reader = client(&url).await;
         reader.batch_execute("SELECT 1").await.unwrap();
-        assert_eq!(metric(port, "lease_valid"), Some(1));
+        wait_until(|| metric(port, "lease_valid") == Some(1), "a valid lease").await;
         cluster.whole().await;
         let leader = cluster.leader().await;
         let waits = metric(port, "lease_waits_total").unwrap();
