@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_postgres::{Client, NoTls};
 
-use crate::harness::{TestCluster, WAIT_TIMEOUT, run_test};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, run_test, tanist};
 
 /// All routes received from one agent, oldest first.
 type ReceivedReports = watch::Receiver<Vec<Routes>>;
@@ -87,6 +87,8 @@ async fn wait_for_report(received: &mut ReceivedReports, holds: impl Fn(&Routes)
 fn agents_push_routes_before_and_after_a_switchover() {
     run_test(async {
         let cluster = TestCluster::begin("routes", 3).await;
+        // The mock proxy's acknowledgment must end the drain, even if the commit is delayed.
+        tanist(&cluster, &["settings", "set", "switchover_grace_ms=10000"]);
         cluster.whole().await;
         let (old, term) = (cluster.leader().await, cluster.term().await);
         let mut proxy = MockProxy::watch(&cluster).await;
