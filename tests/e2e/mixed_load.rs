@@ -89,8 +89,10 @@ async fn give_up(url: String) {
     let (client, connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
     let request = timeout(Duration::from_millis(50), client.batch_execute("SELECT pg_sleep(0.2)"));
     tokio::select! {
-        ended = connection => panic!("disconnected: {ended:?}"),
+        // After a delay of this process, the answer may have arrived too. The timeout then comes first.
+        biased;
         result = request => assert!(result.is_err(), "{result:?}"),
+        ended = connection => panic!("disconnected: {ended:?}"),
     }
 }
 
