@@ -173,18 +173,26 @@ async fn settled(cluster: &TestCluster) {
     assert_eq!(refusals(&leader, &secrets).await, Vec::<String>::new());
 }
 
-/// Starts a rotation on the first member, and kills its agent when `is_now` holds.
+/// Starts a rotation on the first member, and kills its agent when `is_now` holds. Repeats this if the rotation
+/// ends before the kill.
 async fn kill_in_the_middle(cluster: &TestCluster, is_now: impl Fn(&Secrets) -> bool + Sync) {
-    cluster.whole().await;
     let first = &cluster.stage.plan.nodes[0];
-    let (old, agent) = (secrets_of(cluster, first), cluster.stage.pids(first).agent.unwrap());
-    std::thread::scope(|both| {
-        let asked = both.spawn(|| try_tanist(cluster, &ROTATE));
-        let began = Instant::now();
-        while !is_now(&old) && !asked.is_finished() && began.elapsed() < WAIT_TIMEOUT {}
-        kill(Pid::from_raw(agent), Signal::SIGKILL).unwrap();
-    });
-    assert!(!between(cluster).is_empty(), "no rotation was in progress");
+    let is_interrupted = async || {
+        cluster.whole().await;
+        let old = secrets_of(cluster, first);
+        let Some(agent) = cluster.stage.pids(first).agent else { return false };
+        std::thread::scope(|both| {
+            let asked = both.spawn(|| try_tanist(cluster, &ROTATE));
+            let began = Instant::now();
+            while !is_now(&old) && !asked.is_finished() && began.elapsed() < WAIT_TIMEOUT {}
+            if between(cluster).is_empty() {
+                return false;
+            }
+            kill(Pid::from_raw(agent), Signal::SIGKILL).unwrap();
+            !between(cluster).is_empty()
+        })
+    };
+    wait_until_async(is_interrupted, "a kill while a rotation is in progress").await;
 }
 
 #[test]
