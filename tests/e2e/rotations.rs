@@ -132,8 +132,11 @@ fn blocked_password_rotation_reports_the_cause_and_rolls_back_on_cancel() {
         fs::create_dir(&obstacle).unwrap();
         let request = endpoints::rotate_secrets(&RotateSecretsBody { keep_superuser: true });
         let error = cluster.stage.client().call(request).await.unwrap_err().to_string();
-        assert!(error.contains("TAN0666") && PASSWORDS.accepts_two(&cluster, &nodes[1]), "{error}");
-        assert!(tanist(&cluster, &["operation", "list"]).contains(obstacle.to_str().unwrap()));
+        assert!(error.contains("TAN0666"), "{error}");
+        // The request stops waiting after a fixed time, possibly before the rotation has reached the obstacle.
+        let is_reported = || tanist(&cluster, &["operation", "list"]).contains(obstacle.to_str().unwrap());
+        wait_until(is_reported, "the obstacle to be reported").await;
+        wait_until(|| PASSWORDS.accepts_two(&cluster, &nodes[1]), "the new passwords on n2").await;
 
         tanist(&cluster, &["operation", "cancel", PASSWORDS.kind]);
         PASSWORDS.wait_until_outcome(&cluster, nodes, "rolled-back").await;
