@@ -29,7 +29,7 @@ fn partitioned_primary_acknowledges_no_commit_and_rejoins_as_a_standby() {
     run_test(async {
         let cluster = isolated("cut").await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
-        assert!(try_local_write(&cluster, &leader), "a write beside the leader");
+        wait_until(|| try_local_write(&cluster, &leader), "a write beside the leader").await;
         let (pgdata, since) = (cluster.stage.plan.node_dir(&leader).join("pgdata"), cluster.revision().await);
         // Held open, so that a re-cloned directory cannot reuse its inode.
         let directory = fs::File::open(pgdata.join("base")).unwrap();

@@ -121,8 +121,8 @@ fn no_query_reaches_an_unfenced_former_primary() {
         cluster.full_load().await;
         let frozen = freeze(&pids);
         cluster.next_term(term).await;
-        let direct = try_local_sql(&cluster, &leader, "SELECT pg_is_in_recovery()");
-        assert_eq!(direct.unwrap(), "f", "the old primary still runs as a primary");
+        let direct = local_sql(&cluster, &leader, "SELECT pg_is_in_recovery()");
+        assert_eq!(direct, "f", "the old primary still runs as a primary");
         asker.batch_execute("SELECT 1").await.unwrap();
         let (_, from) = logged(&cluster, &leader, "was it here?", 0);
         for n in 0..100 {

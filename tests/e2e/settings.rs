@@ -88,7 +88,7 @@ fn settings_reach_every_server_by_reload_or_restart() {
         every_server_has(&cluster, "work_mem", "5MB").await;
         let rules = "SELECT count(*) FROM pg_hba_file_rules WHERE user_name = '{nobody}'";
         for node in cluster.stage.plan.data_nodes() {
-            assert_eq!(try_local_sql(&cluster, node, rules).as_deref(), Ok("1"), "{}", node.name);
+            assert_eq!(local_sql(&cluster, node, rules), "1", "{}", node.name);
         }
         tanist(&cluster, &["settings", "undo"]);
         every_server_has(&cluster, "work_mem", "8MB").await;
