@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tokio::io::AsyncWriteExt as _;
 
-use crate::harness::{Harness, run_test, table};
+use crate::harness::{Harness, run_test, table, wait_until};
 
 const LINES: &str =
     "admin.users = [\"boss\"]\n[[database]]\nname = \"shop\"\ndbname = \"postgres\"\npool_size = 2\n";
@@ -20,8 +20,18 @@ fn pool_size_and_fairness_hold_across_threads() {
         let over = Arc::new(AtomicBool::new(false));
         let mut done = Vec::new();
         let mut tasks = Vec::new();
+        // Count on the server, because the console misses a connection that is moving between threads.
+        let direct = crate::harness::connect(harness.postgres.port, "postgres", "template1").await.unwrap();
+        let all = "select count(*) from pg_stat_activity where datname = 'postgres'";
+        // The backend of the harness's own login may not have exited yet.
+        wait_until(&direct, all, |found| found.rows[0][0].as_deref() == Some("0")).await;
+        // All clients log in first, or a slow login would give the earlier ones a lead.
+        let mut connected = Vec::new();
         for _ in 0..CLIENTS {
-            let (client, count) = (harness.client("postgres", "shop").await, Arc::new(AtomicU64::new(0)));
+            connected.push(harness.client("postgres", "shop").await);
+        }
+        for client in connected {
+            let count = Arc::new(AtomicU64::new(0));
             done.push(count.clone());
             let over = over.clone();
             tasks.push(tokio::spawn(async move {
@@ -34,9 +44,6 @@ fn pool_size_and_fairness_hold_across_threads() {
             }));
         }
         let counts = || done.iter().map(|n| n.load(Ordering::Relaxed)).collect::<Vec<_>>();
-        // Count on the server, because the console misses a connection that is moving between threads.
-        let direct = crate::harness::connect(harness.postgres.port, "postgres", "template1").await.unwrap();
-        let all = "select count(*) from pg_stat_activity where datname = 'postgres'";
         loop {
             let servers: i64 = direct.query_one(all, &[]).await.unwrap().get(0);
             assert!(servers <= 2, "{servers} connections");
