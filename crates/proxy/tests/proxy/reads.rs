@@ -8,7 +8,7 @@ use tokio_postgres::NoTls;
 use crate::cluster::{TestCluster, member};
 use crate::harness::{
     Postgres, Table, WAIT_TIMEOUT, code_and_message, connect, free_port, refused, run_proxy, run_test, table,
-    wait_until,
+    wait_until, wait_until_some,
 };
 
 /// Connects with the startup parameter `options`.
@@ -268,6 +268,9 @@ fn invalid_or_unreached_read_after_position_is_an_error() {
         let words = "invalid value for parameter \"tanist.read_after\": \"soon\" ";
         for client in [&other, &writer] {
             client.batch_execute("SET tanist.read_after = '0/1'").await.unwrap();
+            // The client's thread must first log in to read the standby's position, which may outlast the timeout.
+            let is_served = async || client.batch_execute("SELECT 1").await.ok();
+            wait_until_some("the position is not reached", is_served).await;
             let is = async || table(client, "SHOW tanist.read_after").await.rows;
             let before = is().await;
             let wrong = "SET tanist.read_after = 'soon'";
