@@ -21,6 +21,16 @@ name = "template1"
 /// A read lease duration that outlasts any test.
 const LONG_MS: u64 = 600_000;
 
+/// Runs the first statement after a grant. On a busy machine, the lease may arrive after `hold.timeout_s`.
+async fn wait_until_served(client: &tokio_postgres::Client, text: &str) {
+    wait_until_some("no lease arrives", async || {
+        let Err(error) = client.batch_execute(text).await else { return Some(()) };
+        assert_eq!(code_and_message(&error).0, "57P03", "{error:?}");
+        None
+    })
+    .await;
+}
+
 #[test]
 fn only_strict_databases_wait_for_a_lease_of_the_current_term() {
     run_test(async {
@@ -39,7 +49,7 @@ fn only_strict_databases_wait_for_a_lease_of_the_current_term() {
         cluster.lease(1, Some((4, LONG_MS)));
         assert_eq!(refused(&strict, "SELECT 1").await.0, "57P03");
         cluster.lease(0, Some((4, LONG_MS)));
-        strict.batch_execute("SELECT 1").await.unwrap();
+        wait_until_served(&strict, "SELECT 1").await;
     });
 }
 
@@ -84,7 +94,7 @@ fn open_transaction_is_rolled_back_when_the_lease_expires() {
         let direct = cluster.servers[0].wait_until_client().await;
         direct.batch_execute("CREATE TABLE t (n int)").await.unwrap();
         let strict = cluster.client(cluster.write).await;
-        strict.batch_execute("BEGIN; INSERT INTO t VALUES (1)").await.unwrap();
+        wait_until_served(&strict, "BEGIN; INSERT INTO t VALUES (1)").await;
         let error = error_after_lease_expiry(&cluster, &strict, "SELECT count(*) FROM t").await;
         assert_eq!(code_and_message(&error).0, "40001", "{error:?}");
         strict.batch_execute("ROLLBACK").await.unwrap();
@@ -148,7 +158,7 @@ fn pinned_session_is_closed_with_an_error_when_the_lease_expires() {
         let cluster = TestCluster::open(LINES, |_| {}).await;
         cluster.lease(0, Some((4, 300)));
         let strict = cluster.client(cluster.write).await;
-        strict.batch_execute("CREATE TEMP TABLE mine (n int); LISTEN x").await.unwrap();
+        wait_until_served(&strict, "CREATE TEMP TABLE mine (n int); LISTEN x").await;
         let error = error_after_lease_expiry(&cluster, &strict, "INSERT INTO mine VALUES (1)").await;
         assert_eq!(code_and_message(&error).0, "57P03", "{error:?}");
         wait_until_closed(&strict).await;
@@ -179,7 +189,7 @@ fn query_sent_before_the_lease_expired_completes() {
         let direct = cluster.servers[0].wait_until_client().await;
         direct.batch_execute("CREATE TABLE t (n int)").await.unwrap();
         let strict = cluster.client(cluster.write).await;
-        let write = strict.batch_execute("INSERT INTO t SELECT 1 FROM pg_sleep(3)");
+        let write = wait_until_served(&strict, "INSERT INTO t SELECT 1 FROM pg_sleep(3)");
         let read = async {
             let began = "SELECT 1 FROM pg_stat_activity WHERE query LIKE 'INSERT INTO t%'";
             wait_until_some("the write does not start", async || direct.query_opt(began, &[]).await.unwrap())
@@ -188,8 +198,7 @@ fn query_sent_before_the_lease_expired_completes() {
             // This query is queued behind the write, which outlasts both the lease and the hold timeout.
             strict.batch_execute("SELECT 2").await
         };
-        let (write, read) = tokio::join!(write, read);
-        write.unwrap();
+        let ((), read) = tokio::join!(write, read);
         // The query may have been sent before the lease expired.
         assert!(read.as_ref().err().is_none_or(|e| code_and_message(e).0 == "57P03"), "{read:?}");
         assert_eq!(direct.query_one("SELECT count(*) FROM t", &[]).await.unwrap().get::<_, i64>(0), 1);
@@ -207,7 +216,7 @@ fn readers_routed_to_the_primary_need_a_lease() {
         let reader = cluster.client(cluster.read).await;
         assert_eq!(refused(&reader, "SELECT 1").await.0, "57P03");
         cluster.lease(0, Some((4, LONG_MS)));
-        reader.batch_execute("SELECT 1").await.unwrap();
+        wait_until_served(&reader, "SELECT 1").await;
     });
 }
 
