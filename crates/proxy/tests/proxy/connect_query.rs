@@ -6,7 +6,6 @@ use crate::harness::{Harness, code_and_message, connect, run_test, table, wait_u
 
 const LINES: &str = r#"
 admin.users = ["boss"]
-hold.timeout_s = 1
 [[database]]
 name = "shop"
 dbname = "postgres"
@@ -81,7 +80,7 @@ fn connect_query_settings_are_restored_after_a_session_reset() {
 #[test]
 fn failing_connect_query_rejects_the_login() {
     run_test(async {
-        let harness = Harness::open(LINES, |_| {}).await;
+        let harness = Harness::open(&format!("hold.timeout_s = 1\n{LINES}"), |_| {}).await;
         let (code, words) =
             code_and_message(&connect(harness.port, "postgres", "wrong").await.err().unwrap());
         assert!(code != "00000" && words.contains("connect_query: column \"nonsense\""), "{code} {words}");

@@ -122,19 +122,23 @@ fn a_waiting_request_is_dropped_unless_its_client_never_meant_to_wait() {
 #[test]
 fn a_goodbye_before_the_login_gets_no_reply_and_a_long_wait_names_its_cause() {
     run_test(async {
-        let config = "hold.timeout_s = 1\n[[database]]\nname = \"postgres\"\npool_size = 1\n\
+        let config = "admin.users = [\"boss\"]\n[[database]]\nname = \"postgres\"\npool_size = 1\n\
             [[database]]\nname = \"template1\"\nmax_connections = 1";
         let harness = Harness::open(config, |_| {}).await;
         let mut socket = TcpStream::connect(("127.0.0.1", harness.port)).await.unwrap();
         socket.write_all(TERMINATE).await.unwrap();
         assert!(timeout(WAIT_TIMEOUT, socket.read_u8()).await.unwrap().is_err());
+        let console = harness.console("boss").await;
         for (database, setting) in
             [("postgres", "pool.size"), ("template1", "max_connections for this database")]
         {
             let (holder, other) =
                 (harness.client("postgres", database).await, harness.client("postgres", database).await);
             run(&holder, &["BEGIN"]).await;
+            // The short timeout must not apply to the logins above.
+            run(&console, &["SET query_wait_timeout = 1"]).await;
             let (_, message) = refused(&other, "SELECT 1").await;
+            run(&console, &["SET query_wait_timeout = 60"]).await;
             assert!(
                 [database, setting, "hold.timeout_s"].iter().all(|word| message.contains(word)),
                 "{message}"
