@@ -6,7 +6,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::harness::{
     Harness, Table, code_and_message, connect, connect_with, refused, run_test, table, wait_until,
-    wait_until_closed,
+    wait_until_closed, wait_until_some,
 };
 use crate::metrics::http_request;
 
@@ -288,7 +288,8 @@ fn pause_command_that_times_out_reports_the_blocking_client_and_is_undone() {
         assert_eq!(refused(&boss, "wait_close").await.0, "55006");
         client.batch_execute("unlisten *").await.unwrap();
         drop(client);
-        boss.simple_query("wait_close").await.unwrap();
+        // The proxy may notice the disconnect only after the short timeout.
+        wait_until_some("the connection stays", async || boss.simple_query("wait_close").await.ok()).await;
     });
 }
 
