@@ -118,8 +118,9 @@ fn long_and_idle_transactions_time_out() {
         ] {
             let patient = harness.client("patient", database).await;
             patient.batch_execute("begin").await.unwrap();
+            let direct = harness.postgres.wait_until_client().await;
+            direct.batch_execute(&format!("create table {database}(n int)")).await.unwrap();
             let client = harness.client("postgres", database).await;
-            client.batch_execute(&format!("create table {database}(n int)")).await.unwrap();
             client.batch_execute(&format!("begin; insert into {database} values (1)")).await.unwrap();
             wait_until_closed(&client).await;
             // The transaction was rolled back, and the user without a timeout is still connected.
