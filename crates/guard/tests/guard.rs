@@ -224,7 +224,7 @@ fn deadline_kills_all_server_processes() {
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
     let child = pid_in(&guarded, "child");
-    agent.ask(&GuardCommand::Arm { deadline_ms: Some(sys::boottime_ms() + 100), silence_ms: None });
+    agent.arm(Some(sys::boottime_ms() + 100));
     agent.wait_until("the deadline", |_, events| events.contains(&GuardEvent::DeadlineFired));
     assert!(!is_running(postmaster) && !is_running(child));
     assert!(agent.status().postmaster.is_none());
@@ -244,9 +244,9 @@ fn deadline_kill_is_retried_until_all_processes_have_exited() {
         assert!(done.unwrap().success());
     };
     descriptors("3");
-    agent.ask(&GuardCommand::Arm { deadline_ms: Some(sys::boottime_ms()), silence_ms: None });
+    agent.arm(Some(sys::boottime_ms()));
     agent.wait_until("the postmaster's end", |status, _| status.postmaster.is_none());
-    agent.ask(&GuardCommand::Arm { deadline_ms: None, silence_ms: None });
+    agent.arm(None);
     assert!(is_running(child), "what the guard can't see it can't have killed");
     assert!(
         !agent.events.contains(&GuardEvent::DeadlineFired),
@@ -257,7 +257,7 @@ fn deadline_kill_is_retried_until_all_processes_have_exited() {
     assert!(!is_running(child));
     // The old deadline must not kill the next server.
     let next = agent.start_server(&guarded.pgdata(), SERVER);
-    agent.ask(&GuardCommand::Arm { deadline_ms: None, silence_ms: None });
+    agent.arm(None);
     assert_eq!((agent.status().postmaster, is_running(next)), (Some(next), true));
 }
 
@@ -295,6 +295,8 @@ fn detached_descendants_are_killed_with_the_server() {
     assert_eq!(agent.ask(&GuardCommand::Kill), GuardResponse::Done);
     assert!(!cgroup.is_populated());
     let dir = cgroup.dir().to_owned();
+    // A guard that is stopping waits for an answer from a connected agent.
+    drop(agent);
     drop(guarded);
     assert!(!dir.exists(), "the guard left its cgroup behind");
 }
@@ -381,7 +383,7 @@ fn deadline_is_enforced_while_the_log_disk_hangs() {
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
     assert!(ran("fsfreeze", &["--freeze"], &at), "fsfreeze");
-    agent.ask(&GuardCommand::Arm { deadline_ms: Some(sys::boottime_ms() + 100), silence_ms: None });
+    agent.arm(Some(sys::boottime_ms() + 100));
     agent.wait_until("the deadline", |_, events| events.contains(&GuardEvent::DeadlineFired));
     assert!(!is_running(postmaster));
     // The guard must also still restart the agent, which it logs too.

@@ -34,6 +34,8 @@ pub struct GuardSetup {
 }
 
 pub const VIRTUAL_IP: &str = "10.9.0.100";
+/// A silence timeout that outlasts any test.
+const LONG_SILENCE_MS: u64 = 600_000;
 
 pub struct TestGuard {
     pub dir: tempfile::TempDir,
@@ -302,8 +304,15 @@ impl FakeAgent {
         }
     }
 
-    /// Starts a server whose postmaster is this shell script, run in the data directory.
+    /// Sets or clears the deadline, and keeps the guard from killing this agent while the test sends no request.
+    pub fn arm(&mut self, deadline_ms: Option<u64>) {
+        let arm = GuardCommand::Arm { deadline_ms, silence_ms: Some(LONG_SILENCE_MS) };
+        assert_eq!(self.ask(&arm), GuardResponse::Done);
+    }
+
+    /// Starts a server whose postmaster is this shell script, run in the data directory. Calls `arm` first.
     pub fn start_server(&mut self, pgdata: &Path, script: &str) -> i32 {
+        self.arm(None);
         let script = format!("cd {}; {script}", pgdata.display());
         let argv = ["/bin/sh", "-c", &script].map(ToString::to_string).to_vec();
         let log = pgdata.join("../server.log");
