@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use guard::protocol::{Fault, FaultRequest, GuardCommand, GuardEvent, GuardResponse, VipLease};
 use guard::{FIRST_REQUEST_TIMEOUT, SILENCE_TIMEOUT, cgroup::Cgroup, sys};
-use guarded::{GuardSetup, TestGuard, install_agent, is_running};
+use guarded::{FakeAgent, GuardSetup, TestGuard, install_agent, is_running};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
-use test_support::{skip, wait_until};
+use test_support::{skip, wait_until, wait_until_within};
 
 /// A postmaster with one child in the data directory.
 const SERVER: &str = "sleep 1000 & echo $! > child; wait";
@@ -438,28 +438,29 @@ fn faults_are_refused_where_drills_are_not_allowed() {
     assert_eq!(agent.status().postmaster, Some(postmaster));
 }
 
+/// A delayed test can miss a short freeze, so the fault is repeated until it has been seen.
+fn wait_until_frozen_and_thawed(agent: &mut FakeAgent, fault: Fault, pid: i32) {
+    let is_frozen = || guard::tree::state_of(pid) == Some('T');
+    let request = GuardCommand::Fault(FaultRequest::plain(fault, 200));
+    wait_until("it to freeze", || {
+        assert_eq!(agent.ask(&request), GuardResponse::Done);
+        wait_until_within(Duration::from_secs(5), Duration::from_millis(20), is_frozen)
+    });
+    wait_until("it to go on", || !is_frozen());
+}
+
 #[test]
 fn faults_start_and_expire_where_drills_are_allowed() {
     let mut guarded = TestGuard::start(GuardSetup { allow_drills: true, ..GuardSetup::default() });
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
-    let state = |pid| guard::tree::state_of(pid);
     assert!(
         refused(&agent.ask(&GuardCommand::Fault(FaultRequest::plain(Fault::KillNode, 3_600_000))))
             .contains("exceeds the maximum")
     );
-    assert_eq!(
-        agent.ask(&GuardCommand::Fault(FaultRequest::plain(Fault::FreezePostmaster, 200))),
-        GuardResponse::Done
-    );
-    agent.wait_until("it to freeze", |_, _| state(postmaster) == Some('T'));
-    agent.wait_until("it to go on", |_, _| state(postmaster) != Some('T'));
-    assert_eq!(
-        agent.ask(&GuardCommand::Fault(FaultRequest::plain(Fault::FreezeAgent, 200))),
-        GuardResponse::Done
-    );
-    wait_until("it to freeze", || state(agent.pid) == Some('T'));
-    wait_until("it to go on", || state(agent.pid) != Some('T'));
+    for (fault, pid) in [(Fault::FreezePostmaster, postmaster), (Fault::FreezeAgent, agent.pid)] {
+        wait_until_frozen_and_thawed(&mut agent, fault, pid);
+    }
     assert_eq!(
         agent.ask(&GuardCommand::Fault(FaultRequest::plain(Fault::KillPostmaster, 0))),
         GuardResponse::Done
