@@ -58,6 +58,17 @@ async fn commit(store: &Store, command: &Command) -> Arc<ClusterState> {
     settle(store, command).await.unwrap()
 }
 
+/// A read times out during an election in etcd, which a busy machine can cause at any time.
+async fn wait_until_read(store: &Store) -> Arc<ClusterState> {
+    let began = Instant::now();
+    loop {
+        match store.read().await {
+            Ok(state) => return state,
+            Err(why) => assert!(began.elapsed() < TIMEOUT, "{why}"),
+        }
+    }
+}
+
 async fn wait_until_health(store: &Store, what: &str, holds: impl FnMut(&StoreStatus) -> bool) {
     let mut health = store.watch_health();
     let seen = tokio::time::timeout(TIMEOUT, health.wait_for(holds)).await;
@@ -132,7 +143,7 @@ async fn store_fails_without_an_etcd_quorum_and_recovers() {
     let mut etcd = EtcdCluster::start(3, None);
     let members = EtcdStores::new(&etcd.urls());
     let mut stores = members.three().await;
-    let known = stores[2].read().await.unwrap();
+    let known = wait_until_read(&stores[2]).await;
     (0..2).for_each(|i| etcd.kill(i));
     assert_eq!(stores[1].submit(by("n2", Change::Pause)).await.unwrap_err(), SubmitError::Unknown);
     assert_eq!(stores[1].read().await.unwrap_err(), SubmitError::Unknown);
