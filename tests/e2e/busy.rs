@@ -3,6 +3,8 @@
 use std::fs;
 use std::io::Write as _;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cluster::Lsn;
@@ -76,11 +78,22 @@ fn cpu_throttled_primary_is_reported_without_a_failover() {
             let has_heard = async || reported_end(&cluster, standby, &primary).await > Some(noticed);
             wait_until_async(has_heard, "a heartbeat that reports the limit").await;
         }
-        let queries: JoinSet<_> =
-            clients.into_iter().map(|c| async move { c.batch_execute(SPIN).await }).collect();
+        // The warning follows a health check, which the load itself can delay for longer than one query takes.
+        let is_reported = Arc::new(AtomicBool::new(false));
+        let mut queries = JoinSet::new();
+        for client in clients {
+            let is_reported = is_reported.clone();
+            queries.spawn(async move {
+                client.batch_execute(SPIN).await.unwrap();
+                while !is_reported.load(Ordering::Relaxed) {
+                    client.batch_execute(SPIN).await.unwrap();
+                }
+            });
+        }
         let overloaded = |status: &api::Status| status.problems.iter().any(|p| p.code == "TAN0511");
         cluster.wait_until("the overload warning", overloaded).await;
-        queries.join_all().await.into_iter().for_each(Result::unwrap);
+        is_reported.store(true, Ordering::Relaxed);
+        queries.join_all().await;
         drop(limit);
         cluster.wait_until("the warning to end", |status| !overloaded(status)).await;
         cluster.writes_flow().await;
