@@ -11,7 +11,7 @@ client_idle_s = 0
 [[database]]
 name = "queries"
 dbname = "postgres"
-timeouts = { query_s = 0.3 }
+timeouts = { query_s = 1.5 }
 [[database]]
 name = "waits"
 dbname = "postgres"
@@ -25,11 +25,11 @@ timeouts = { client_idle_s = 0.3 }
 [[database]]
 name = "open"
 dbname = "postgres"
-timeouts = { idle_transaction_s = 0.3 }
+timeouts = { idle_transaction_s = 1.5 }
 [[database]]
 name = "long"
 dbname = "postgres"
-timeouts = { transaction_s = 0.3 }
+timeouts = { transaction_s = 1.5 }
 [[database]]
 name = "*"
 [[user]]
@@ -60,7 +60,7 @@ fn query_timeout_disconnects_the_client_and_cancels_the_query() {
         let harness = start_harness().await;
         let client = harness.client("postgres", "queries").await;
         // The timeout applies to each query, not to their sum.
-        for _ in 0..10 {
+        for _ in 0..40 {
             client.simple_query("select pg_sleep(0.05)").await.unwrap();
         }
         let (code, words) = refused(&client, "select pg_sleep(600)").await;
@@ -72,7 +72,7 @@ fn query_timeout_disconnects_the_client_and_cancels_the_query() {
             assert!(begun.elapsed() < WAIT_TIMEOUT, "the query was not canceled");
         }
         let patient = harness.client("patient", "queries").await;
-        patient.simple_query("select pg_sleep(0.6)").await.unwrap();
+        patient.simple_query("select pg_sleep(2)").await.unwrap();
     });
 }
 
@@ -83,7 +83,7 @@ fn each_request_of_a_transaction_block_has_its_own_time_limit() {
         let client = std::sync::Arc::new(harness.client("postgres", "queries").await);
         client.batch_execute("begin").await.unwrap();
         let mut pipeline = tokio::task::JoinSet::new();
-        for client in std::iter::repeat_n(client.clone(), 20) {
+        for client in std::iter::repeat_n(client.clone(), 40) {
             pipeline.spawn(async move { client.batch_execute("select pg_sleep(0.05)").await.unwrap() });
         }
         pipeline.join_all().await;
@@ -132,7 +132,7 @@ fn long_and_idle_transactions_time_out() {
         // A transaction that does something is not idle.
         let client = harness.client("postgres", "open").await;
         client.batch_execute("begin").await.unwrap();
-        for _ in 0..8 {
+        for _ in 0..20 {
             client.simple_query("select pg_sleep(0.1)").await.unwrap();
         }
         client.batch_execute("commit").await.unwrap();
