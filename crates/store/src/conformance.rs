@@ -46,6 +46,17 @@ pub async fn settle(store: &Store, command: &Command) -> Result<Arc<ClusterState
     }
 }
 
+/// A read times out during an election in the store, which a busy machine can cause at any time.
+pub async fn wait_until_read(store: &Store) -> Arc<ClusterState> {
+    let began = Instant::now();
+    loop {
+        match store.read().await {
+            Ok(state) => return state,
+            Err(why) => assert!(began.elapsed() < TIMEOUT, "{why}"),
+        }
+    }
+}
+
 /// Waits until the state in `store` satisfies `holds`.
 pub async fn until(store: &Store, what: &str, holds: impl Fn(&ClusterState) -> bool) {
     let mut watch = store.watch();
@@ -62,7 +73,7 @@ pub async fn agrees(stores: &[Store]) {
     let again = settle(first, &claim(&["n1"])).await;
     assert_eq!(again, Err(CommandRefusal::ClusterExists("conformance".into())));
     for store in stores {
-        let read = store.read().await.expect("a healthy store can be read");
+        let read = wait_until_read(store).await;
         assert!(read.revision >= state.revision, "a read sees every earlier command");
         until(store, "the claim", |s| s.exists()).await;
     }

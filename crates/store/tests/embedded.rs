@@ -9,8 +9,8 @@ use std::time::Instant;
 
 use cluster::command::{Addresses, Change};
 use cluster::state::LEVEL;
-use cluster::{ClusterState, CommandRefusal, NodeId};
-use store::conformance::{agrees, by, claim, orders_concurrent_commands, settle, until};
+use cluster::{CommandRefusal, NodeId};
+use store::conformance::{agrees, by, claim, orders_concurrent_commands, settle, until, wait_until_read};
 use store::embedded::{DiskError, OutgoingMessage, RaftInbox, RaftStartMode, open};
 use store::{Store, SubmitError};
 
@@ -100,17 +100,6 @@ async fn wait_until_voters(store: &Store, n: usize) {
         assert!(began.elapsed() < store::conformance::TIMEOUT, "waited for {n} voters: {:?}", store.health());
         tokio::task::yield_now().await;
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-    }
-}
-
-/// A read times out during a Raft election, which a busy machine can cause at any time.
-async fn wait_until_read(store: &Store) -> Arc<ClusterState> {
-    let began = Instant::now();
-    loop {
-        match store.read().await {
-            Ok(state) => return state,
-            Err(why) => assert!(began.elapsed() < store::conformance::TIMEOUT, "{why}"),
-        }
     }
 }
 

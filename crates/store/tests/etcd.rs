@@ -15,7 +15,9 @@ use cluster::command::{Addresses, Change};
 use cluster::state::LEVEL;
 use cluster::{ClusterState, Command, CommandRefusal, NodeId};
 use servers::{EtcdCluster, EtcdTlsFiles, ask, is_there, with_slow_logins};
-use store::conformance::{TIMEOUT, agrees, by, claim, orders_concurrent_commands, settle, until};
+use store::conformance::{
+    TIMEOUT, agrees, by, claim, orders_concurrent_commands, settle, until, wait_until_read,
+};
 use store::etcd::{EtcdOptions, EtcdStartMode, open};
 use store::record::CompatibilityError;
 use store::{EXTERNAL_LEADER, Store, StoreStatus, SubmitError};
@@ -56,17 +58,6 @@ impl EtcdStores {
 
 async fn commit(store: &Store, command: &Command) -> Arc<ClusterState> {
     settle(store, command).await.unwrap()
-}
-
-/// A read times out during an election in etcd, which a busy machine can cause at any time.
-async fn wait_until_read(store: &Store) -> Arc<ClusterState> {
-    let began = Instant::now();
-    loop {
-        match store.read().await {
-            Ok(state) => return state,
-            Err(why) => assert!(began.elapsed() < TIMEOUT, "{why}"),
-        }
-    }
 }
 
 async fn wait_until_health(store: &Store, what: &str, holds: impl FnMut(&StoreStatus) -> bool) {
