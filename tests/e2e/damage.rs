@@ -46,7 +46,9 @@ pub async fn wait_until_all_copies_are_verified(cluster: &TestCluster) {
     let includes_all = || {
         let (result, exit_code) = run_verify(cluster, &[]);
         assert!(result.members.iter().all(|member| member.damage.is_empty()), "{result:?}");
-        result.members.iter().all(|member| member.is_included) && exit_code == Some(0)
+        let is_complete = result.members.iter().all(|member| member.is_included);
+        assert!(!is_complete || exit_code == Some(0), "{exit_code:?}: {result:?}");
+        is_complete
     };
     wait_until(includes_all, "a verification of all members").await;
 }
