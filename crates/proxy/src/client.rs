@@ -15,6 +15,7 @@ pub(crate) mod login;
 mod orders;
 pub(crate) mod peering;
 mod pending_logins;
+mod pins;
 mod pipeline_window;
 mod reader;
 mod recheck;
@@ -38,7 +39,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use route::Session;
-use route::session::{ClientStep, CommitOutcome, ConnectionLoss, ServerStep};
+use route::session::{ClientStep, CommitOutcome, ConnectionLoss, PinPolicy, ServerStep};
 use wire::back::{Diagnostic, Severity};
 use wire::frame::HEADER_BYTES;
 
@@ -91,6 +92,8 @@ pub struct Client {
     sent_fatal: bool,
     /// The buffered input waits for a reply from the server, so the client's socket is not read.
     stalled: bool,
+    /// The buffered input waits for the scheduler's decision on a pin.
+    awaits_pin: bool,
     /// The thread's poll count when this client last read from its server. It shows whether other clients
     /// have run since.
     turn: u64,
@@ -149,6 +152,7 @@ impl Client {
             sent_terminate: false,
             sent_fatal: false,
             stalled: false,
+            awaits_pin: false,
             turn: 0,
             lost: None,
             termination: None,
@@ -208,6 +212,7 @@ impl Client {
     }
 
     fn account(&mut self) {
+        self.report_pin();
         self.info.note(self.ctx.pooler.now.get(), &self.pool, &self.session, self.server.as_deref());
         self.info.waits.set(
             self.waiting
@@ -459,8 +464,10 @@ impl Client {
         if asks && !self.try_assign_server(cx)? {
             return Ok(());
         }
+        let mut pin_policy = self.pin_policy();
+        self.awaits_pin = false;
         loop {
-            let (step, sent) = self.feed(cx)?;
+            let (step, sent) = self.feed(cx, pin_policy)?;
             if sent.is_err() {
                 // Read any error that the server sent before the connection failed.
                 if !self.read_server(cx)? && self.server.is_some() {
@@ -487,10 +494,15 @@ impl Client {
                     self.sent_terminate = true;
                     return Err(SessionEnd);
                 }
-                ClientStep::NeedsServer => {}
-            }
-            if !self.try_assign_server(cx)? {
-                return Ok(());
+                ClientStep::NeedsPin => match self.request_pin() {
+                    Some(decided) => pin_policy = decided,
+                    None => return Ok(()),
+                },
+                ClientStep::NeedsServer => {
+                    if !self.try_assign_server(cx)? {
+                        return Ok(());
+                    }
+                }
             }
         }
     }
@@ -555,7 +567,11 @@ impl Client {
         self.control.give(ClientSignal::Wake);
     }
 
-    fn feed(&mut self, cx: &mut Context<'_>) -> Result<(ClientStep, io::Result<()>), SessionEnd> {
+    fn feed(
+        &mut self,
+        cx: &mut Context<'_>,
+        pin_policy: PinPolicy,
+    ) -> Result<(ClientStep, io::Result<()>), SessionEnd> {
         let ctx = self.ctx.clone();
         let mut out = ctx.out.borrow_mut();
         out.clear();
@@ -566,7 +582,7 @@ impl Client {
         self.session.limit_pipeline(if stops { 1 } else { window });
         let source = self.socket.input.filled();
         let backend = self.server.as_mut().map(|s| &mut s.backend);
-        self.session.refuse_pins(self.pool.share.refuses_pins());
+        self.session.set_pin_policy(pin_policy);
         let was_busy = self.session.is_busy();
         let taken = self.session.front(&mut statement_cache, backend, source, &mut out);
         if let Some(statement) = self.session.take_administration() {

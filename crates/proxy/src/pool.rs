@@ -255,6 +255,9 @@ impl Pool {
         let old = self.retention.get().is_old(server.opened, ctx.now.get());
         server.info.client.set(0);
         server.info.pinned_since.set(None);
+        if let Some(grant) = server.slot.grant() {
+            grant.unpin();
+        }
         if server.reserved_until.is_some() && server.backend.clean && admitted && !self.is_unwanted(&server) {
             self.idle.reserve(server);
             if self.slow_start.is_active() && self.has_waiters() {

@@ -5,10 +5,11 @@
 //! 1. A pool may open a connection if each limit has room for it and for all clients that came earlier.
 //! 2. A connection that no client is using is closed if an earlier client of another pool lacks room.
 //! 3. A proxy leaves some of a server's connections to others; see `usage`.
-//! 4. Pinned connections leave part of a limit to transactions, because they are not released.
+//! 4. Pinned connections leave part of a limit to transactions, because they are not released; see `pins`.
 //!
 //! Within a pool, clients are served in order and without the scheduler.
 
+mod pins;
 mod usage;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use core::time::Duration;
 
 use cluster::Time;
 
+pub use pins::{BRIEF_PIN, PinId, PinVerdict};
 pub use usage::Usage;
 use usage::{OBSERVATION_INTERVAL, Observation};
 
@@ -65,7 +67,8 @@ struct Limit {
     /// Includes logins in progress.
     connections: usize,
     logins: usize,
-    pinned: usize,
+    /// The pinned connections and the requests for a pin, with the time of each request.
+    pins: BTreeMap<PinId, Time>,
     /// From the proxy's configuration.
     configured: Option<usize>,
     /// From PostgreSQL's `max_connections` or `CONNECTION LIMIT`.
@@ -82,6 +85,9 @@ pub struct Scheduler {
     names: [BTreeMap<String, usize>; 3],
     limits: Vec<Limit>,
     waiters: BTreeMap<QueueId, (Waiter, Limits)>,
+    next_pin: PinId,
+    /// The limits of which pins have taken half or more.
+    crowded: BTreeSet<usize>,
 }
 
 impl Scheduler {
@@ -97,17 +103,21 @@ impl Scheduler {
 
     /// Sets the maximum number of connections; 0 means no limit.
     pub fn configure(&mut self, limits: Limits, scope: Scope, max: usize) {
-        self.limits[limits.0[scope as usize]].configured = if max == 0 { None } else { Some(max) };
+        let index = limits.0[scope as usize];
+        self.limits[index].configured = if max == 0 { None } else { Some(max) };
+        self.update_crowding(index);
     }
 
     /// Records what PostgreSQL has reported; `None` if it has no such limit.
     pub fn observe(&mut self, limits: Limits, scope: Scope, usage: Option<Usage>, now: Time) {
-        let limit = &mut self.limits[limits.0[scope as usize]];
+        let index = limits.0[scope as usize];
+        let limit = &mut self.limits[index];
         let own = limit.connections - limit.logins;
         limit.observed = usage.map(|usage| match scope {
             Scope::Server => Observation::of_server(usage, own, limit.observed, now),
             Scope::User | Scope::Database => Observation::of_connection_limit(usage, own, now),
         });
+        self.update_crowding(index);
     }
 
     /// Records that PostgreSQL has refused a login at this limit. For a moment, the pools share what they have.
@@ -219,29 +229,6 @@ impl Scheduler {
     pub fn claim_observation(&mut self, server: &str, now: Time) -> bool {
         let index = self.index(Scope::Server, server);
         self.claim(index, now)
-    }
-
-    /// Replaces one thread's pinned connections.
-    pub fn set_pinned(&mut self, before: &[Limits], now: &[Limits]) {
-        for index in before.iter().flat_map(|limits| limits.0) {
-            self.limits[index].pinned -= 1;
-        }
-        for index in now.iter().flat_map(|limits| limits.0) {
-            self.limits[index].pinned += 1;
-        }
-    }
-
-    /// Whether a pool of `size` connections must refuse further pins. They may take all but `size` connections of a
-    /// limit, or four fifths if that is more. Half of `size` is always allowed.
-    #[must_use]
-    pub fn refuses_pins(&self, limits: Limits, size: usize) -> bool {
-        limits.0.iter().any(|index| {
-            let limit = &self.limits[*index];
-            let is_filled = |max: usize| limit.pinned + size.min((max / 5).max(1)) >= max;
-            let fills_configured = limit.configured.is_some_and(|max| max > size && is_filled(max));
-            let fills_observed = limit.observed.is_some_and(|seen| is_filled(seen.allowed));
-            limit.pinned >= size.div_ceil(2) && (fills_configured || fills_observed)
-        })
     }
 
     fn admits(&mut self, limits: Limits, scope: Scope, waiter: Option<Waiter>, now: Time) -> bool {

@@ -60,6 +60,7 @@ use state::{
 
 pub use loss::{CommitOutcome, ConnectionLoss, LossAction};
 pub use message::{ClientStep, ReadProgress, ServerStep};
+pub use refusals::PinPolicy;
 pub use sequences::{FollowUp, Interest, SequenceUse};
 pub use server::WHOLE_BYTES;
 pub use state::{BARRIER, RETRY_BYTES_MAX, XID_FUNCTION, is_spent};
@@ -133,7 +134,9 @@ pub struct Session {
     held: HeldAnswers,
     aborted: Option<AbortedTransaction>,
     pins: Pins,
-    refuses_pins: bool,
+    pin_policy: PinPolicy,
+    /// A statement of the outstanding requests will pin the client when it completes.
+    expects_pin: bool,
     boundaries: boundaries::Boundaries,
     /// Only one request is outstanding, and the client was not pinned to its server when it began.
     began_unpinned: bool,

@@ -6,7 +6,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
-use route::scheduler::{Limits, Scheduler};
+use route::scheduler::Scheduler;
 
 use super::global::GlobalPools;
 use super::load::ServerLoads;
@@ -52,8 +52,6 @@ pub struct PoolContext {
     server_id: Cell<u64>,
     /// Server logins in progress.
     logins: Cell<usize>,
-    /// The pinned connections that this thread has reported to the scheduler.
-    pub(super) pinned: RefCell<Vec<Limits>>,
 }
 
 /// Counts a server login as in progress until dropped.
@@ -93,7 +91,6 @@ impl PoolContext {
             servers: RefCell::default(),
             server_id: Cell::new(0),
             logins: Cell::new(0),
-            pinned: RefCell::default(),
         }
     }
 

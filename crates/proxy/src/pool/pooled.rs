@@ -11,6 +11,7 @@ use super::context::PoolContext;
 use super::load::{LoadGuard, ServerLoad};
 use super::server_info::ServerInfo;
 use super::shared::PoolPermit;
+use super::shared_scheduler::Grant;
 use crate::server::ServerConnection;
 
 /// A connection in its pool or lent to a client.
@@ -45,7 +46,7 @@ impl PooledServer {
     /// Registers a connection on this thread. It is boxed, because it is moved twice in each transaction.
     #[must_use]
     pub fn new(ctx: &PoolContext, conn: ServerConnection, mut slot: PoolSlot) -> Box<Self> {
-        if let Some(grant) = slot.shared.as_mut().and_then(|permit| permit.grant.as_mut()) {
+        if let Some(grant) = slot.grant() {
             grant.end_login();
         }
         let info = ctx.register(&slot.pool, conn.address.clone(), conn.socket.stream(), conn.key.0);
@@ -99,6 +100,11 @@ impl PoolSlot {
 
     pub(super) fn limits(&self) -> Option<Limits> {
         Some(self.shared.as_ref()?.grant.as_ref()?.limits)
+    }
+
+    #[inline]
+    pub(crate) fn grant(&mut self) -> Option<&mut Grant> {
+        self.shared.as_mut()?.grant.as_mut()
     }
 
     /// Makes the slot count toward the pool's size.

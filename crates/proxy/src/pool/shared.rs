@@ -43,7 +43,6 @@ pub struct SharedPool {
     size: AtomicUsize,
     taken: AtomicUsize,
     pinned: AtomicUsize,
-    refuses_pins: AtomicBool,
     clients: AtomicUsize,
     /// The number of threads that have a waiting client.
     asking: AtomicUsize,
@@ -119,7 +118,6 @@ impl SharedPool {
             size: AtomicUsize::new(size.max(1)),
             taken: AtomicUsize::new(0),
             pinned: AtomicUsize::new(0),
-            refuses_pins: AtomicBool::new(false),
             clients: AtomicUsize::new(0),
             asking: AtomicUsize::new(0),
             threads: (0..threads).map(|_| ThreadState::default()).collect(),
@@ -146,17 +144,6 @@ impl SharedPool {
     pub fn set_pinned(&self, thread: usize, count: usize) {
         let before = self.threads[thread].pinned.swap(count, Ordering::Relaxed);
         self.pinned.fetch_add(count.wrapping_sub(before), Ordering::Relaxed);
-    }
-
-    /// Whether a statement that would pin another client must fail.
-    #[inline]
-    #[must_use]
-    pub fn refuses_pins(&self) -> bool {
-        self.refuses_pins.load(Ordering::Relaxed)
-    }
-
-    pub fn set_refuses_pins(&self, refuses: bool) {
-        self.refuses_pins.store(refuses, Ordering::Relaxed);
     }
 
     /// Changes the size. Surplus connections are closed as they are released.

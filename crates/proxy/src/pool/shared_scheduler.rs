@@ -7,13 +7,15 @@ use std::time::Instant;
 
 use cluster::Time;
 use os::sync::Mutex;
-use route::scheduler::{Limits, QueueId, Scheduler, Scope};
+use route::scheduler::{Limits, PinId, PinVerdict, QueueId, Scheduler, Scope};
 
 #[derive(Debug)]
 pub struct SharedScheduler {
     scheduler: Mutex<Scheduler>,
     /// Read for every transaction, and therefore outside the lock.
     is_contended: AtomicBool,
+    /// Read for every request.
+    has_many_pins: AtomicBool,
     next_queue: AtomicU64,
     started: Instant,
 }
@@ -23,6 +25,7 @@ impl SharedScheduler {
         Self {
             scheduler: Mutex::default(),
             is_contended: AtomicBool::new(false),
+            has_many_pins: AtomicBool::new(false),
             next_queue: AtomicU64::new(0),
             started,
         }
@@ -33,6 +36,11 @@ impl SharedScheduler {
         self.is_contended.load(Ordering::Relaxed)
     }
 
+    #[inline]
+    pub fn has_many_pins(&self) -> bool {
+        self.has_many_pins.load(Ordering::Relaxed)
+    }
+
     pub fn read<T>(&self, action: impl FnOnce(&Scheduler) -> T) -> T {
         action(&self.scheduler.lock())
     }
@@ -41,6 +49,7 @@ impl SharedScheduler {
         let mut scheduler = self.scheduler.lock();
         let result = action(&mut scheduler);
         self.is_contended.store(scheduler.is_contended(), Ordering::Relaxed);
+        self.has_many_pins.store(scheduler.has_many_pins(), Ordering::Relaxed);
         result
     }
 
@@ -55,12 +64,13 @@ pub struct Grant {
     shared: Arc<SharedScheduler>,
     pub limits: Limits,
     is_logging_in: bool,
+    pin: Option<PinId>,
 }
 
 impl Grant {
     /// Takes over a connection that the scheduler has just counted.
     pub fn new(shared: Arc<SharedScheduler>, limits: Limits) -> Self {
-        Self { shared, limits, is_logging_in: true }
+        Self { shared, limits, is_logging_in: true, pin: None }
     }
 
     pub fn end_login(&mut self) {
@@ -69,9 +79,32 @@ impl Grant {
         }
     }
 
+    /// Counts the connection as pinned, unless it is already.
+    pub fn pin(&mut self) -> PinId {
+        let count =
+            || self.shared.change(|scheduler| scheduler.pin(self.limits, self.shared.time(Instant::now())));
+        *self.pin.get_or_insert_with(count)
+    }
+
+    /// Counts the connection as pinned, and decides whether its client may pin it. Its pool has `size` connections.
+    pub fn request_pin(&mut self, size: usize) -> PinVerdict {
+        let id = self.pin();
+        let now = self.shared.time(Instant::now());
+        self.shared.read(|scheduler| scheduler.decide_on_pin(self.limits, id, size, now))
+    }
+
+    #[inline]
+    pub fn unpin(&mut self) {
+        if let Some(id) = self.pin.take() {
+            self.shared.change(|scheduler| scheduler.unpin(self.limits, id));
+        }
+    }
+
     /// Counts the connection toward another server, to which it already exists.
     pub fn move_to(&mut self, user: &str, database: &str, server: &str) {
         self.end_login();
+        // A client that is still pinned counts the connection again.
+        self.unpin();
         self.limits = self.shared.change(|scheduler| {
             let limits = scheduler.limits(user, database, server);
             scheduler.closed(self.limits);
@@ -85,6 +118,7 @@ impl Grant {
 impl Drop for Grant {
     fn drop(&mut self) {
         self.end_login();
+        self.unpin();
         self.shared.change(|scheduler| scheduler.closed(self.limits));
     }
 }

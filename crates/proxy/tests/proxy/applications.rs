@@ -1,6 +1,12 @@
 //! What applications do around their queries: idle listeners, read-only connections, cancels and early disconnects.
 
+use std::sync::Arc;
+use std::time::Instant;
+
+use route::scheduler::BRIEF_PIN;
 use tokio::io::AsyncWriteExt as _;
+use tokio::task::JoinSet;
+use tokio_postgres::Client;
 
 use crate::cluster::{TestCluster, member};
 use crate::harness::{
@@ -30,6 +36,54 @@ fn listen_sessions_exceed_the_pool_size_but_not_the_server_limit() {
         wait_until_some("pins are still refused", async || last.batch_execute("LISTEN jobs").await.ok())
             .await;
     });
+}
+
+#[test]
+fn a_burst_of_pins_leaves_room_for_transactions_and_brief_locks_are_not_refused() {
+    run_test(async {
+        let harness = Harness::open("pool.size = 10", |_| {}).await;
+        run(&harness.postgres.wait_until_client().await, &["CREATE ROLE app LOGIN CONNECTION LIMIT 10"])
+            .await;
+        let mut clients = Vec::new();
+        for _ in 0..20 {
+            clients.push(Arc::new(harness.client("app", "postgres").await));
+        }
+        let reader = harness.client("app", "postgres").await;
+        // With every connection open, the pins do not wait for logins.
+        let failures = run_at_once(&clients, |_| "SELECT pg_sleep(0.1)".into()).await;
+        assert_eq!(failures, []);
+        let brief = |n| format!("SELECT pg_advisory_lock({n}), pg_sleep(0.01), pg_advisory_unlock({n})");
+        let began = Instant::now();
+        let failures = run_at_once(&clients, brief).await;
+        // On a busy machine, a lock may not be brief after all.
+        assert!(failures.is_empty() || began.elapsed() >= BRIEF_PIN, "{failures:?}");
+        let lasting =
+            |n| if n % 2 == 0 { "LISTEN jobs".into() } else { format!("SELECT pg_advisory_lock({n})") };
+        let failures = run_at_once(&clients, lasting).await;
+        assert!(
+            failures.iter().all(|(code, text)| code == "53300" && text.contains("TAN0848")),
+            "{failures:?}"
+        );
+        assert!((5..=8).contains(&(clients.len() - failures.len())), "{failures:?}");
+        assert_eq!(value(&reader, "SELECT 1").await, "1");
+    });
+}
+
+/// Runs one statement for each client, and returns the errors. Half of the statements use the extended protocol.
+async fn run_at_once(clients: &[Arc<Client>], statement: impl Fn(usize) -> String) -> Vec<(String, String)> {
+    let mut tasks = JoinSet::new();
+    for (n, client) in clients.iter().enumerate() {
+        let (client, text) = (client.clone(), statement(n));
+        tasks.spawn(async move {
+            if n % 4 < 2 {
+                client.batch_execute(&text).await
+            } else {
+                client.query_typed(&text, &[]).await.map(drop)
+            }
+        });
+    }
+    let results = tokio::time::timeout(WAIT_TIMEOUT, tasks.join_all()).await.unwrap();
+    results.iter().filter_map(|result| result.as_ref().err().map(code_and_message)).collect()
 }
 
 #[test]

@@ -258,6 +258,7 @@ impl Session {
         self.began_unpinned &= self.pipeline.is_open();
         if !self.is_busy() {
             self.began_unpinned = self.pins.is_empty();
+            self.expects_pin = false;
             self.pipeline.restart();
             self.retry.begin(self.options.survives_failover && self.transaction == TransactionStatus::Idle);
             if self.transaction == TransactionStatus::Idle {
@@ -325,6 +326,9 @@ impl Session {
         if self.options.mode == PoolingMode::Statement && traits.verb == StatementKind::Begin {
             refuse_block(cx.out);
             return ClientDisposition::Stop(ClientStep::End);
+        }
+        if self.needs_pin(text, &traits, Parameters::default()) {
+            return ClientDisposition::Stop(ClientStep::NeedsPin);
         }
         if let Some(error) = self
             .refusal_of(text, &traits, Parameters::default())

@@ -6,6 +6,7 @@ use core::cell::RefCell;
 use wire::back::TransactionStatus;
 
 use super::message::Context;
+use super::refusals::pins_on_completion;
 use super::state::FunctionTracker;
 use super::{PoolingMode, Session};
 use crate::functions::FunctionCache;
@@ -72,6 +73,7 @@ impl Session {
         if traits.reads_sequence {
             self.sequences.note_read();
         }
+        self.expects_pin |= pins_on_completion(text, traits);
         if traits.verb == StatementKind::Other {
             self.administration = self.administration.or(sql::administration(text));
         }

@@ -13,7 +13,7 @@ use wire::front::{self, BindNames, Object, Parse};
 
 use super::message::{ClientDisposition, ClientStep, Context, Message, dropped, passed};
 use super::state::is_write_batch;
-use super::{Session, sql_prepared};
+use super::{PinPolicy, Session, sql_prepared};
 use crate::expect::{ExpectedReply, Requester, TransactionEnd, UndoAction};
 use crate::pin::Pin;
 use crate::plan::SendPlans;
@@ -60,6 +60,9 @@ impl Session {
         {
             return ClientDisposition::Stop(ClientStep::Wait);
         }
+        if self.pin_policy == PinPolicy::Ask && names.is_some_and(|names| self.binds_pin(message, names)) {
+            return ClientDisposition::Stop(ClientStep::NeedsPin);
+        }
         self.begin_request();
         if !self.pipeline.is_open()
             && self.may_wrap(cx.backend)
@@ -78,6 +81,13 @@ impl Session {
             front::EXECUTE => self.execute(message, cx),
             _ => self.describe_or_close(message, cx),
         }
+    }
+
+    #[cold]
+    fn binds_pin(&mut self, message: &Message<'_>, names: BindNames<'_>) -> bool {
+        let Some(statement) = self.statements.get(names.statement).cloned() else { return false };
+        let parameters = sql::Parameters::new(&message.beginning()[names.bytes..]);
+        self.needs_pin(statement.text(), &statement.traits, parameters)
     }
 
     /// Whether the meaning of this message depends on an earlier batch that has not completed.

@@ -14,6 +14,8 @@ pub enum ClientStep {
     Whole(usize),
     /// A server must be assigned.
     NeedsServer,
+    /// The next statement would pin the client, under `PinPolicy::Ask`.
+    NeedsPin,
     /// The server must reply first.
     Wait,
     /// The client sent Terminate or caused a fatal error. Send the pending output and disconnect it.

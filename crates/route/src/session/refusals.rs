@@ -4,9 +4,19 @@ use alloc::vec::Vec;
 
 use wire::back::{Diagnostic, TransactionStatus};
 
-use super::Session;
+use super::{PoolingMode, Session};
 use crate::read_after;
 use crate::sql::{self, Parameters, StatementKind, StatementTraits};
+
+/// What happens to a statement that would pin the client.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PinPolicy {
+    #[default]
+    Allow,
+    /// The session stops before it, with `ClientStep::NeedsPin`.
+    Ask,
+    Refuse,
+}
 
 impl Session {
     /// Keeps the session read-only on a primary. Its startup settings must turn [`crate::settings::READ_ONLY`] on.
@@ -14,9 +24,28 @@ impl Session {
         self.settings.force_read_only();
     }
 
-    /// Sets whether a statement that would pin this client is refused.
-    pub fn refuse_pins(&mut self, refused: bool) {
-        self.refuses_pins = refused;
+    pub fn set_pin_policy(&mut self, policy: PinPolicy) {
+        self.pin_policy = policy;
+    }
+
+    /// Whether the client is pinned, or has sent a statement that will pin it. In session mode, it would keep its
+    /// connection anyway.
+    #[inline]
+    #[must_use]
+    pub fn is_pinning(&self) -> bool {
+        (!self.pins.is_empty() || self.expects_pin && self.is_busy())
+            && self.options.mode != PoolingMode::Session
+    }
+
+    /// Whether the session must stop before this statement, because of `PinPolicy::Ask`.
+    #[inline]
+    pub(super) fn needs_pin(
+        &mut self,
+        text: &[u8],
+        traits: &StatementTraits,
+        parameters: Parameters<'_>,
+    ) -> bool {
+        self.pin_policy == PinPolicy::Ask && self.would_pin(text, traits, parameters)
     }
 
     /// The error to return instead of running the statement, if the proxy refuses it. `None` in a failed
@@ -43,7 +72,7 @@ impl Session {
             .hint(
                 "Use the driver's cancel request, statement_timeout, or a process ID from pg_stat_activity.",
             )
-        } else if self.refuses_pins && self.pins.is_empty() && self.would_pin(text, traits, parameters) {
+        } else if self.pin_policy == PinPolicy::Refuse && self.would_pin(text, traits, parameters) {
             Diagnostic::error(
                 "53300",
                 "TAN0848: this statement needs a dedicated server connection, and too few are left",
@@ -57,12 +86,24 @@ impl Session {
 
     #[cold]
     fn would_pin(&mut self, text: &[u8], traits: &StatementTraits, parameters: Parameters<'_>) -> bool {
+        if self.is_pinning() || self.options.mode == PoolingMode::Session {
+            return false;
+        }
         traits.temporary
             || traits.holds
             || traits.locks
             || traits.sets && !sql::can_track(text, parameters)
-            || sql::has_command(text, &["listen", "load"])
-            || sql::has_command(text, &["prepare"]) && !traits.ends
+            || pins_on_completion(text, traits)
             || self.functions.effects_of(text, traits).is_some_and(|effects| !effects.pins.is_empty())
     }
+}
+
+/// Whether the text has a statement that pins the client only once its command tag has arrived.
+#[inline]
+pub(super) fn pins_on_completion(text: &[u8], traits: &StatementTraits) -> bool {
+    if !traits.is_multi_statement && traits.verb != StatementKind::Other {
+        return false;
+    }
+    let commands: &[&str] = if traits.ends { &["listen", "load"] } else { &["listen", "load", "prepare"] };
+    sql::has_command(text, commands)
 }

@@ -184,6 +184,7 @@ impl Pool {
         match taken.step {
             ClientStep::NeedsServer => return Ok(self.link(i, &mut out) || moved),
             ClientStep::End => return Err(format!("client {i} was ended")),
+            ClientStep::NeedsPin => panic!("pins are allowed"),
             ClientStep::More | ClientStep::Wait | ClientStep::Whole(_) => {}
         }
         self.release(i);

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use cluster::Time;
-use route::scheduler::{HEAD_START, Limits, Need, Scheduler, Scope, Usage, Waiter};
+use route::scheduler::{BRIEF_PIN, HEAD_START, Limits, Need, PinVerdict, Scheduler, Scope, Usage, Waiter};
 
 use crate::pool::SeededRng;
 
@@ -270,10 +270,28 @@ fn only_pins_count_against_further_pins() {
     let limits = scheduler.limits("worker", "shop", "server");
     (0..180).for_each(|_| scheduler.opened(limits));
     scheduler.observe(limits, Scope::Server, Some(Usage { used: 183, limit: 197 }), Time::default());
-    scheduler.set_pinned(&[], &[limits; 150]);
-    assert!(!scheduler.refuses_pins(limits, 20));
-    scheduler.set_pinned(&[limits; 150], &[limits; 170]);
-    assert!(scheduler.refuses_pins(limits, 20));
+    let ids: Vec<_> = (0..171).map(|_| scheduler.pin(limits, Time::default())).collect();
+    assert_eq!(scheduler.decide_on_pin(limits, ids[150], 20, Time(BRIEF_PIN)), PinVerdict::Granted);
+    assert_eq!(scheduler.decide_on_pin(limits, ids[170], 20, Time(BRIEF_PIN)), PinVerdict::Refused);
+}
+
+#[test]
+fn requests_for_a_pin_wait_in_order_until_earlier_pins_end_or_last() {
+    let mut scheduler = Scheduler::default();
+    let limits = scheduler.limits("worker", "shop", "server");
+    let start = Time::default();
+    scheduler.observe(limits, Scope::User, Some(Usage { used: 0, limit: 10 }), start);
+    assert!(!scheduler.has_many_pins());
+    let ids: Vec<_> = (0..10).map(|_| scheduler.pin(limits, start)).collect();
+    assert!(scheduler.has_many_pins());
+    let last_three =
+        |scheduler: &Scheduler, now| [7, 8, 9].map(|n| scheduler.decide_on_pin(limits, ids[n], 10, now));
+    assert_eq!(last_three(&scheduler, start), [PinVerdict::Granted, PinVerdict::Wait, PinVerdict::Wait]);
+    scheduler.unpin(limits, ids[0]);
+    assert_eq!(last_three(&scheduler, start), [PinVerdict::Granted, PinVerdict::Granted, PinVerdict::Wait]);
+    assert_eq!(last_three(&scheduler, Time(BRIEF_PIN))[2], PinVerdict::Refused);
+    ids.iter().for_each(|id| scheduler.unpin(limits, *id));
+    assert!(!scheduler.has_many_pins());
 }
 
 #[test]

@@ -106,6 +106,7 @@ impl World {
                 }
                 ClientStep::More | ClientStep::Whole(_) | ClientStep::Wait => return,
                 ClientStep::End => panic!("ended"),
+                ClientStep::NeedsPin => panic!("pins are allowed"),
             }
         }
     }

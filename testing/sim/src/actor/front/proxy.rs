@@ -284,6 +284,7 @@ impl World {
             }
             match self.app_feed(app) {
                 ClientStep::More | ClientStep::Whole(_) | ClientStep::Wait => break,
+                ClientStep::NeedsPin => unreachable!("the simulated proxy allows every pin"),
                 ClientStep::End => {
                     self.front.apps[app].closed = true;
                     break;

@@ -1,0 +1,50 @@
+//! Tells the scheduler of a client's pin, and asks it first when pins are scarce.
+
+use std::time::Duration;
+
+use route::scheduler::PinVerdict;
+use route::session::PinPolicy;
+
+use super::Client;
+use crate::base::control::ClientSignal;
+
+/// The earlier pins can belong to any thread, so a waiting client polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+impl Client {
+    #[inline]
+    pub(super) fn pin_policy(&self) -> PinPolicy {
+        if self.ctx.pooler.global.scheduler.has_many_pins() { PinPolicy::Ask } else { PinPolicy::Allow }
+    }
+
+    /// The policy for the statement at which the session has stopped; `None` if the client must wait.
+    #[cold]
+    pub(super) fn request_pin(&mut self) -> Option<PinPolicy> {
+        let slot = &mut self.server.as_mut()?.slot;
+        let size = slot.pool.share.size();
+        match slot.grant().map_or(PinVerdict::Granted, |grant| grant.request_pin(size)) {
+            PinVerdict::Granted => Some(PinPolicy::Allow),
+            PinVerdict::Refused => Some(PinPolicy::Refuse),
+            PinVerdict::Wait => {
+                (self.stalled, self.awaits_pin) = (true, true);
+                let control = self.control.clone();
+                tokio::task::spawn_local(async move {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                    control.give(ClientSignal::Wake);
+                });
+                None
+            }
+        }
+    }
+
+    /// Call this before the thread serves another client, which may want to pin a connection too.
+    #[inline]
+    pub(super) fn report_pin(&mut self) {
+        let Some(grant) = self.server.as_mut().and_then(|server| server.slot.grant()) else { return };
+        if self.session.is_pinning() {
+            grant.pin();
+        } else if !self.awaits_pin {
+            grant.unpin();
+        }
+    }
+}
