@@ -1,5 +1,7 @@
 //! Waits for a switchover or failover, and fails if a member other than the requested one became the primary.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
@@ -9,6 +11,10 @@ use cluster::NodeId;
 
 /// How long to wait for a new primary while no member reports progress.
 const SETTLED_LIMIT: Duration = Duration::from_secs(60);
+/// A member that begins long work more often than this is repeating work that fails, such as a clone.
+const WORK_STARTS_MAX: u32 = 5;
+/// After this time, a terminal shows what the change is waiting for.
+const EXPLAIN_AFTER: Duration = Duration::from_secs(3);
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 const POLL_ALL_INTERVAL_MIN: Duration = Duration::from_millis(500);
@@ -33,6 +39,7 @@ pub async fn wait_for_leader(
     let limit =
         before.rds.as_ref().map_or(SETTLED_LIMIT, |policy| Duration::from_millis(policy.work_limit_ms()));
     let (mut waited, mut advanced, mut asked_all) = (None, began, began);
+    let mut work = MemberWork::default();
     while advanced.elapsed() < limit {
         // Polls become less frequent, because each costs a TLS handshake on a busy host.
         let interval = (began.elapsed() / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
@@ -45,13 +52,18 @@ pub async fn wait_for_leader(
         asked_all = Instant::now();
         // Requests can fail briefly while the primary changes.
         let Ok(now) = client.current_status().await else { continue };
-        if now.rds.is_none() && now.members.iter().any(|m| m.progress.is_some()) {
+        if now.rds.is_none() && work.advances(&now) {
             advanced = Instant::now();
         }
-        // Show progress, because an RDS promotion takes minutes.
-        if let Some(why) = now.waiting.as_ref().filter(|_| now.rds.is_some() && now.waiting != waited) {
-            eprintln!("{:>6} s  waiting {why}", began.elapsed().as_secs());
-            waited = Some(why.clone());
+        // An RDS promotion always takes minutes.
+        let explains =
+            now.rds.is_some() || began.elapsed() >= EXPLAIN_AFTER && std::io::stderr().is_terminal();
+        if explains
+            && let Some(line) = describe_wait(&now)
+            && waited.as_ref() != Some(&line)
+        {
+            eprintln!("{:>6} s  {line}", began.elapsed().as_secs());
+            waited = Some(line);
         }
         if now.term > before.term && now.has_open_primary() {
             let leader = check_new_primary(before, &now, change, to)?;
@@ -78,6 +90,42 @@ pub async fn wait_for_leader(
     bail!(
         "TAN0007: the {change} did not complete within {limit:?}. It may still be in progress; check 'tanist status'"
     )
+}
+
+/// Tells long work on a member from work that keeps failing and beginning again.
+#[derive(Default)]
+struct MemberWork {
+    working: BTreeSet<String>,
+    starts: BTreeMap<String, u32>,
+}
+
+impl MemberWork {
+    fn advances(&mut self, status: &Status) -> bool {
+        let mut advances = false;
+        for member in &status.members {
+            if member.progress.is_none() {
+                self.working.remove(&member.name);
+                continue;
+            }
+            let starts = self.starts.entry(member.name.clone()).or_default();
+            if self.working.insert(member.name.clone()) {
+                *starts += 1;
+            }
+            advances |= *starts <= WORK_STARTS_MAX;
+        }
+        advances
+    }
+}
+
+fn describe_wait(status: &Status) -> Option<String> {
+    if let Some(why) = &status.waiting {
+        return Some(format!("waiting {why}"));
+    }
+    if status.rds.is_some() {
+        return None;
+    }
+    let writes = if status.writable { "accepted" } else { "not accepted" };
+    Some(format!("still in progress, and writes are {writes}; 'tanist status' shows the details"))
 }
 
 /// Whether the first of several agents answers within `limit` that a change is in progress. Only a poll
@@ -129,6 +177,22 @@ mod tests {
     fn with_primary(leader: &str, term: u64) -> Status {
         let why = "failover from n2".to_string();
         Status { leader: Some(leader.to_string()), term, writable: true, why, ..Status::default() }
+    }
+
+    #[test]
+    fn only_work_that_does_not_keep_restarting_extends_the_wait() {
+        let with_progress = |progress: Option<&str>| {
+            let member =
+                api::status::MemberStatus { progress: progress.map(String::from), ..Default::default() };
+            Status { members: vec![member], ..Status::default() }
+        };
+        let (cloning, idle) = (with_progress(Some("clone")), with_progress(None));
+        let mut work = MemberWork::default();
+        for _ in 0..WORK_STARTS_MAX {
+            assert!((0..100).all(|_| work.advances(&cloning)));
+            assert!(!work.advances(&idle));
+        }
+        assert!(!work.advances(&cloning));
     }
 
     #[test]
