@@ -160,6 +160,33 @@ async fn promotion_discards_abandoned_timelines() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn promotion_succeeds_after_the_standby_file_was_removed() {
+    let dir = temp_dir_on_disk();
+    let mut server = TestServer::initdb(&pg_bin(), dir.path(), "n1", 1);
+    server.start_standby(None);
+    let local = attach(dir.path(), &server).await;
+    let files = ["standby.signal", "recovery.conf"];
+    assert!(files.iter().any(|name| std::fs::remove_file(server.pgdata.join(name)).is_ok()));
+    let params = PromoteParams { timeline: Timeline(3), rule: SyncRule::leader_only(), base: Lsn::ZERO };
+    local.promoter.promote(params, |_| async { Ok(()) }).await.unwrap();
+    assert_eq!(server.sql("select pg_is_in_recovery()"), "f");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_start_does_not_hide_why_the_last_clone_failed() {
+    let dir = temp_dir_on_disk();
+    let mut server = TestServer::initdb(&pg_bin(), dir.path(), "n1", 1);
+    server.start_standby(None);
+    let local = attach(dir.path(), &server).await;
+    local.lifecycle.kill_tree().await.unwrap();
+    local.failures.note_rebuild(Some(&postgres::Error::BadAnswer("a checksum is wrong".into())));
+    std::fs::remove_dir_all(server.pgdata.join("pg_notify")).unwrap();
+    local.lifecycle.start_without_upstream().await.unwrap_err();
+    let trouble = local.prober.probe().await.server.trouble.unwrap();
+    assert!(trouble.contains("pg_notify") && trouble.contains("a checksum is wrong"), "{trouble}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn promotion_and_first_quorum_write_reuse_the_probe_connection() {
     let dir = temp_dir_on_disk();
     let mut server = TestServer::initdb(&pg_bin(), dir.path(), "n1", 1);

@@ -20,9 +20,23 @@ const START_MESSAGES: [&str; 2] = ["starting PostgreSQL", "listening on Unix soc
 #[derive(Debug, Default)]
 struct LastFailure {
     server_error: Option<String>,
+    rebuild_error: Option<String>,
     file_error: Option<String>,
     /// The server's last run ended because recovery found the data unusable.
     recovery_failed: bool,
+}
+
+impl LastFailure {
+    fn describe(&self) -> Option<String> {
+        match (&self.file_error, &self.server_error, &self.rebuild_error) {
+            // The agent tries the old directory again between clones, and that must not hide why they fail.
+            (None, Some(start), Some(rebuild)) => {
+                Some(format!("{start}; rebuilding it failed too: {rebuild}"))
+            }
+            (Some(why), ..) | (None, Some(why), None) | (None, None, Some(why)) => Some(why.clone()),
+            (None, None, None) => None,
+        }
+    }
 }
 
 /// Remembers why the server or an action last failed, until the server works again.
@@ -64,7 +78,7 @@ impl FailureTracker {
     /// Records the result of a rewind or clone. Probes report a failure until a later attempt succeeds.
     pub fn note_rebuild(&self, failed: Option<&Error>) {
         *self.last.lock() =
-            LastFailure { server_error: failed.map(Error::to_string), ..LastFailure::default() };
+            LastFailure { rebuild_error: failed.map(Error::to_string), ..LastFailure::default() };
     }
 
     pub(crate) fn set_failure(&self, why: String) {
@@ -79,7 +93,7 @@ impl FailureTracker {
         let mut failure = self.last.lock();
         failure.recovery_failed = recovery.as_ref().is_some_and(Error::is_data_fault);
         // A recorded rewind or clone failure is more recent than the log.
-        if failure.server_error.is_none() {
+        if failure.server_error.is_none() && failure.rebuild_error.is_none() {
             failure.server_error = panic_in(&tail).or(recovery.map(|why| why.to_string()));
         }
     }
@@ -97,9 +111,9 @@ impl FailureTracker {
         if works {
             *failure = LastFailure::default();
         } else if !server.unfit
-            && let Some(why) = failure.file_error.as_ref().or(failure.server_error.as_ref())
+            && let Some(why) = failure.describe()
         {
-            server.trouble = Some(why.clone());
+            server.trouble = Some(why);
         }
     }
 }

@@ -79,6 +79,8 @@ impl Promoter {
             self.lifecycle.sync.write_names(&self.pg.site.dir, None)?;
             return Err(why);
         }
+        // PostgreSQL exits at the end of recovery if someone has removed the standby file.
+        self.lifecycle.start_as_standby_next()?;
         self.request_promotion(method, sql.as_deref()).await?;
         self.wait_promoted(sql).await?;
         let verified = self.verify(params.timeline, &log);

@@ -42,6 +42,8 @@ async fn guard(socket: &Path, pgdata: PathBuf, mut pid: Option<i32>) -> Client {
                     GuardResponse::Started(started)
                 }
                 None => {
+                    // Nothing reaps a server that this guard has started.
+                    pid.take_if(|pid| tree::state_of(*pid) == Some('Z'));
                     GuardResponse::Status(GuardStatus { postmaster: pid, deadline_ms: None, fired: false })
                 }
                 Some(_) if signals == 2 => GuardResponse::Failed("not now".to_string()),
