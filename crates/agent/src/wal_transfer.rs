@@ -104,8 +104,8 @@ fn look_up(wal_source: &WalSource, request: WalRequest) -> postgres::Result<(Wal
 }
 
 /// Fetches `range` from the agent at `address` into the local standby's `pg_wal`. `ours` is the timeline of
-/// the last local record. The WAL receiver must be stopped. A failed transfer changes nothing, and neither does one
-/// after which `is_needed` returns false.
+/// the last local record. The WAL receiver must be stopped. `permission` is awaited between the transfer and the
+/// installation. If it or the transfer fails, nothing is changed.
 pub async fn fetch(
     peers: &Peers,
     address: &str,
@@ -113,7 +113,7 @@ pub async fn fetch(
     ours: Timeline,
     local: &LocalServer,
     progress: impl Fn(Lsn),
-    is_needed: impl Fn() -> bool,
+    permission: impl Future<Output = postgres::Result<()>>,
 ) -> postgres::Result<()> {
     let site = local.site();
     let mut staged = StagedWal::begin(&site.dir.pgdata(), ours, range.from, site.run_as)?;
@@ -154,9 +154,7 @@ pub async fn fetch(
             _ => return Err(unexpected_response()),
         }
     }
-    if !is_needed() {
-        return Err(Error::Canceled("the election ended while WAL was being fetched".into()));
-    }
+    permission.await?;
     let installed = local.lifecycle.put_in_place(staged, lineage, range.to).await;
     if installed.is_err() {
         // Until the holder reports damage, the election keeps relying on its WAL.

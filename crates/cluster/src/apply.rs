@@ -80,6 +80,7 @@ impl ClusterState {
             }
             Change::Rds { revision, step } => rds::step(self, c, *revision, step),
             Change::BeginTerm { term, trigger } => election::begin(self, c, *term, trigger),
+            Change::Fetched { term, node, to } => election::fetched(self, *term, node, *to),
             Change::Elect(ballot) => election::elect(self, c, ballot, false),
             Change::BeginAndElect(ballot) => election::begin_and_elect(self, c, ballot),
             Change::Opened { .. } => election::opened(self, c),

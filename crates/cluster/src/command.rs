@@ -18,7 +18,7 @@ use crate::policy::token::{ApiToken, TOKEN_LEVEL};
 use crate::protocol::election_state::RebuildMethod;
 use crate::protocol::sync_rule::SyncRule;
 use crate::standby_cluster::{PromotionOrder, Source};
-use crate::state::FIRST_LEVEL;
+use crate::state::{FETCH_LEVEL, FIRST_LEVEL};
 use crate::types::{Lsn, MemberId, NodeId, StoreId, Term, Timeline};
 
 pub use crate::member::{Addresses, Invitation, Kind, Member, MemberState, Registration, Tags};
@@ -59,6 +59,12 @@ pub enum Change {
     BeginTerm {
         term: Term,
         trigger: Trigger,
+    },
+    /// Announce that a member is about to install fetched WAL that ends at `to`. `None` withdraws the announcement.
+    Fetched {
+        term: Term,
+        node: NodeId,
+        to: Option<Lsn>,
     },
     /// Elect the primary of a term that is in phase `Revoking`.
     Elect(Ballot),
@@ -308,6 +314,7 @@ impl Change {
             }
             Self::Requested { change, .. } => change.level().max(TOKEN_LEVEL),
             Self::Record(_) => INCIDENT_LEVEL,
+            Self::Fetched { .. } => FETCH_LEVEL,
             Self::Rds { step, .. } if step.has_newer_fields() => crate::fleet::MANUAL_PROMOTION_LEVEL,
             Self::AddRouter { .. } | Self::ForgetRouters { .. } => crate::policy::ROUTER_LEVEL,
             Self::Switchover { grace_ms: Some(_), .. } => crate::policy::SESSION_LEVEL,

@@ -550,7 +550,15 @@ pub struct Progress {
     pub detail: String,
 }
 
+impl Progress {
+    /// The progress of a candidate that fetches WAL up to `to` from `holder`.
+    #[must_use]
+    pub fn of_fetch(holder: &NodeId, to: Lsn, percent: Option<u8>) -> Self {
+        Self { what: FAST_FORWARD.into(), percent, detail: alloc::format!("WAL up to {to} from {holder}") }
+    }
+}
+
 /// The value of `Progress::what` while a standby reads from the WAL archive.
 pub const FROM_ARCHIVE: &str = "archive";
 /// The value of `Progress::what` while a candidate fetches WAL for an election.
-pub const FAST_FORWARD: &str = "fast-forward";
+const FAST_FORWARD: &str = "fast-forward";

@@ -50,6 +50,8 @@ pub const OLD_SETTINGS_MAX: usize = 16;
 pub const LEVEL: u32 = 7;
 /// The compatibility level from which a manually promoted server can be elected, and damaged WAL can be given up.
 pub const SALVAGE_LEVEL: u32 = 7;
+/// The compatibility level from which a candidate announces fetched WAL before it installs it.
+pub const FETCH_LEVEL: u32 = 7;
 /// The compatibility level of the first release, at which every cluster is created.
 pub const FIRST_LEVEL: u32 = 1;
 
@@ -190,6 +192,9 @@ pub struct Leadership {
     /// Since the last open term, an operator has named a candidate and accepted the loss of its unreadable WAL.
     #[cfg_attr(not(feature = "positional"), serde(skip_serializing_if = "core::ops::Not::not"))]
     pub gives_up_damaged_wal: bool,
+    /// The members that may install fetched WAL in this election, and where that WAL ends.
+    #[cfg_attr(not(feature = "positional"), serde(skip_serializing_if = "BTreeMap::is_empty"))]
+    pub fetched: BTreeMap<NodeId, Lsn>,
     /// When the phase began, in Unix milliseconds on the proposer's clock. For display only.
     pub since_ms: u64,
 }

@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use cluster::command::{Change, MemberState};
-use cluster::report::{FAST_FORWARD, LeaderReport, Progress, Report, ServerReport, VolumeFault, WalTrust};
+use cluster::report::{LeaderReport, Progress, Report, ServerReport, VolumeFault, WalTrust};
 use cluster::standby_cluster::SourceProbe;
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, ElectionState, MemberId, NodeId, Term, Time};
@@ -502,8 +502,7 @@ fn ms_of(span: Duration) -> u64 {
 /// The election waits for a member that fetches WAL, so the others must learn of that before any WAL has arrived.
 fn initial_progress(action: &Action) -> Option<Progress> {
     let Action::FastForward { holder, to, .. } = action else { return None };
-    let detail = alloc::format!("WAL up to {to} from {}", holder.node);
-    Some(Progress { what: FAST_FORWARD.into(), percent: None, detail })
+    Some(Progress::of_fetch(&holder.node, *to, None))
 }
 
 /// Whether the report has changed in a way that affects the decisions of other members.

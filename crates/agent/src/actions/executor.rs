@@ -10,11 +10,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::command::Change;
 use cluster::election_state::{PendingPromotion, RebuildMethod};
 use cluster::epoch::Purpose;
-use cluster::report::{FAST_FORWARD, Progress, RecruitReply};
-use cluster::state::Phase;
-use cluster::{Action, ClusterState, Lineage, Lsn, MemberId, Position, SyncRule, Term, Time};
+use cluster::report::{Progress, RecruitReply};
+use cluster::state::{FETCH_LEVEL, Phase};
+use cluster::{Action, ClusterState, Command, Lineage, Lsn, MemberId, Position, SyncRule, Term, Time};
 use failover::{ActionError, ActionOutcome, ControllerEvent};
 use postgres::{Draining, Error, PromoteParams, Result};
 use store::Store;
@@ -263,15 +264,25 @@ impl ActionContext {
             let whole = range.to.bytes_past(range.from).max(1);
             u8::try_from(at.bytes_past(range.from).saturating_mul(100) / whole).ok()
         };
-        let progress = |at| {
-            let what = FAST_FORWARD.to_string();
-            let detail = format!("WAL up to {} from {}", range.to, range.holder.node);
-            self.report_progress(Progress { what, percent: percent(at), detail });
-        };
-        // A primary that was elected meanwhile may lack this WAL, and the standby could then not follow it.
-        let is_needed = || self.view.state().leadership.phase == Phase::Revoking;
-        fetch(&self.peers, &holder.addresses.peers, range, ours, &self.local, progress, is_needed).await?;
+        let progress =
+            |at| self.report_progress(Progress::of_fetch(&range.holder.node, range.to, percent(at)));
+        let permission = self.announce_fetched(term, range.to);
+        fetch(&self.peers, &holder.addresses.peers, range, ours, &self.local, progress, permission).await?;
         self.recruit(term).await
+    }
+
+    /// Fails if the election has ended. Its winner may lack the fetched WAL, and the standby could then not follow it.
+    async fn announce_fetched(&self, term: Term, to: Lsn) -> Result<()> {
+        if self.view.state().level < FETCH_LEVEL {
+            return Ok(());
+        }
+        let node = self.view.me();
+        let change = Change::Fetched { term, node: node.clone(), to: Some(to) };
+        let command = Command { at_ms: clock::unix_ms(), by: node, change };
+        match self.store.submit(command).await {
+            Ok(_) => Ok(()),
+            Err(why) => Err(Error::Canceled(format!("the fetched WAL was not installed: {why}"))),
+        }
     }
 
     /// The old primary's part of a switchover: drains the proxies, shuts down and persists the final WAL

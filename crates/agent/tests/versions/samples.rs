@@ -203,6 +203,7 @@ fn changes() -> Vec<Change> {
             rds: None,
             adopts: Some(Timeline(7)),
         },
+        Change::Fetched { term, node: node("n2"), to: Some(lsn) },
         Change::Elect(ballot()),
         Change::BeginAndElect(ballot()),
         Change::Opened {
@@ -367,6 +368,7 @@ fn state() -> ClusterState {
         paused: true,
         written_off: BTreeSet::from([id("n3")]),
         gives_up_damaged_wal: true,
+        fetched: BTreeMap::from([(node("n2"), Lsn(0x16_0000_0028))]),
         since_ms: 1_700_000_000_000,
     };
     let member = |(n, state)| {

@@ -1,4 +1,4 @@
-//! Applies the commands of a term change: `BeginTerm`, `Elect` and `Opened`.
+//! Applies the commands of a term change: `BeginTerm`, `Fetched`, `Elect` and `Opened`.
 
 use super::eligibility::check_eligible;
 use super::{trigger, trim};
@@ -11,10 +11,12 @@ use crate::protocol::ballot::{Ballot, Evidence};
 use crate::protocol::election::{Election, Opening, Phase, Trigger};
 use crate::protocol::lineage::TIMELINE_STRIDE;
 use crate::protocol::sync_rule::{ActiveRule, SyncRule};
-use crate::query::recruited::{is_valid, primary_with_unknown_wal_end, recruited, relied_upon};
+use crate::query::recruited::{
+    fetcher_beyond, is_valid, primary_with_unknown_wal_end, recruited, relied_upon,
+};
 use crate::refused::{CommandRefusal, Result};
 use crate::state::{ClusterState, SALVAGE_LEVEL};
-use crate::types::{MemberId, Term};
+use crate::types::{Lsn, MemberId, NodeId, Term};
 
 pub(super) fn begin(s: &mut ClusterState, c: &Command, term: Term, trigger: &Trigger) -> Result<()> {
     if term != s.leadership.term.next() {
@@ -29,6 +31,7 @@ pub(super) fn begin(s: &mut ClusterState, c: &Command, term: Term, trigger: &Tri
     s.leadership.phase = Phase::Revoking;
     s.leadership.coordinator = Some(c.by.clone());
     s.leadership.since_ms = c.at_ms;
+    s.leadership.fetched.clear();
     if !on(Mutant::PreferredStays) {
         s.leadership.preferred = None;
     }
@@ -65,11 +68,26 @@ pub(super) fn begin_and_elect(s: &mut ClusterState, c: &Command, ballot: &Ballot
     elect(s, c, ballot, true)
 }
 
-pub(super) fn elect(s: &mut ClusterState, c: &Command, b: &Ballot, planned: bool) -> Result<()> {
-    check_term(s, b.term)?;
+fn check_electing(s: &ClusterState, term: Term) -> Result<()> {
+    check_term(s, term)?;
     if s.leadership.phase != Phase::Revoking {
-        return Err(CommandRefusal::WrongPhase { term: s.leadership.term, phase: s.leadership.phase });
+        return Err(CommandRefusal::WrongPhase { term, phase: s.leadership.phase });
     }
+    Ok(())
+}
+
+pub(super) fn fetched(s: &mut ClusterState, term: Term, node: &NodeId, to: Option<Lsn>) -> Result<()> {
+    check_electing(s, term)?;
+    match to {
+        Some(_) if !s.members.contains_key(node) => return Err(CommandRefusal::NoSuchNode(node.clone())),
+        Some(to) => s.leadership.fetched.insert(node.clone(), to),
+        None => s.leadership.fetched.remove(node),
+    };
+    Ok(())
+}
+
+pub(super) fn elect(s: &mut ClusterState, c: &Command, b: &Ballot, planned: bool) -> Result<()> {
+    check_electing(s, b.term)?;
     let own = b.evidence.iter().find(|e| e.member == b.leader && is_valid(s, b.term, e));
     let adopts_parent = own.is_some_and(|e| s.manual_promotion(&e.lineage).is_some());
     let next = own.map_or(s.tli_next, |e| s.timeline_after(&e.lineage).0);
@@ -80,6 +98,9 @@ pub(super) fn elect(s: &mut ClusterState, c: &Command, b: &Ballot, planned: bool
         check_pause(s, &b.leader)?;
     }
     let base = check_candidate(s, b)?;
+    if fetcher_beyond(s, base.lsn, &b.evidence).is_some() {
+        return Err(CommandRefusal::unfit(&b.leader.node, "another member is installing newer WAL"));
+    }
     check_opening_rule(s, &b.leader, &b.rule)?;
     let rule = b.rule.clone();
     // The history entry lists the members whose reports the election needed. For a switchover, it also lists
@@ -120,6 +141,7 @@ pub(super) fn record_election(s: &mut ClusterState, c: &Command, election: Elect
     push_rule(s, &election.leader, election.rule.clone());
     s.tli_next = election.tli.0.saturating_add(TIMELINE_STRIDE);
     s.leadership.phase = Phase::Elected;
+    s.leadership.fetched.clear();
     s.leadership.leader = Some(election.leader.clone());
     s.leadership.since_ms = c.at_ms;
     s.elections.push(election);

@@ -162,6 +162,7 @@ impl ClusterState {
     /// Begins the term as an operator's request, so that the election proceeds even if failover is paused.
     fn begin_recruiting(&mut self, by: &NodeId, at_ms: u64) {
         self.leadership.phase = Phase::Revoking;
+        self.leadership.fetched.clear();
         self.leadership.coordinator = Some(by.clone());
         (self.leadership.preferred, self.leadership.target, self.leadership.asked) = (None, None, true);
         self.leadership.since_ms = at_ms;

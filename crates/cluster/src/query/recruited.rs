@@ -21,7 +21,7 @@ use crate::policy::Durability;
 use crate::protocol::ballot::Evidence;
 use crate::protocol::sync_rule::ActiveRule;
 use crate::state::{ClusterState, SALVAGE_LEVEL};
-use crate::types::{MemberId, NodeId, Position, Term};
+use crate::types::{Lsn, MemberId, NodeId, Position, Term};
 
 /// Checks that an election is safe under every active synchronous replication rule. Returns the position that
 /// a candidate must reach to have every acknowledged commit, or the first condition that is not proven.
@@ -214,4 +214,22 @@ impl RuleEvidence<'_> {
             what,
         }
     }
+}
+
+/// A member that has announced fetched WAL beyond `base`, and whose position in `evidence` does not include it yet.
+///
+/// It could not follow a primary that starts at `base`, although the opening rule would count on it. Writes would then
+/// wait until it had been cloned again.
+#[must_use]
+pub fn fetcher_beyond<'a>(state: &'a ClusterState, base: Lsn, evidence: &[Evidence]) -> Option<&'a NodeId> {
+    if on(Mutant::FetchOvertaken) {
+        return None;
+    }
+    for (node, to) in &state.leadership.fetched {
+        let reported = evidence.iter().find(|e| e.member.node == *node).and_then(|e| e.position);
+        if *to > base && reported.is_none_or(|position| position.lsn < *to) {
+            return Some(node);
+        }
+    }
+    None
 }

@@ -10,7 +10,7 @@ use core::time::Duration;
 
 use cluster::command::{Ballot, Change, Evidence, Kind, Member, MemberState};
 use cluster::mutant::{Mutant, on};
-use cluster::recruited::is_valid;
+use cluster::recruited::{fetcher_beyond, is_valid};
 use cluster::report::{RecruitReply, ServerReport, ServerState};
 use cluster::state::{Phase, SALVAGE_LEVEL};
 use cluster::{ClusterState, Durability, ElectionState, Lsn, MemberId, NodeId, Position, SyncRule, Term};
@@ -27,9 +27,9 @@ use crate::verdict::WaitReason;
 pub(crate) const ELECT_GRACE: Duration = Duration::from_millis(40);
 /// Replaces `ELECT_GRACE` if the failed primary would otherwise be elected or be a required standby. Waiting
 /// longer for a running standby is faster than waiting for the failed server to start.
-pub(crate) const FAILED_GRACE: Duration = Duration::from_millis(400);
-/// If the best candidate has not finished fetching WAL after this long, the others try too, or are elected.
-pub(crate) const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+const FAILED_GRACE: Duration = Duration::from_millis(400);
+/// How long to wait for a member that has announced fetched WAL, but does not report that it is installing it.
+const ANNOUNCED_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long other agents wait for the election's coordinator before proposing `Elect` themselves. Each adds
 /// its own `View::turn_ms`.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_millis(600);
@@ -38,8 +38,8 @@ const COORDINATOR_TIMEOUT: Duration = Duration::from_millis(600);
 const PASS_OVER_PERIOD: Duration = Duration::from_secs(5);
 /// How long to wait for the candidate that an operator named.
 const PREFERRED_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long to wait for the named candidate while it fetches missing WAL.
-const PREFERRED_FETCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long to wait while the named candidate fetches missing WAL, or while any member installs it.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for a primary that undoes its part of a cutover. Proxies reserve 15 s for a rollback.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this many consecutive terms that failed to open, even diverged members are made initial synchronous
@@ -101,7 +101,7 @@ pub(crate) fn required(view: &View<'_>, all: &[Evidence]) -> Result<Position, Wa
     Ok(handicap::including_passed_over(view, all, needed))
 }
 
-/// The `Elect` command to propose now, or what the election is waiting for.
+/// The command that advances the election now, which is usually `Elect`, or what the election is waiting for.
 pub fn ballot(view: &View<'_>) -> Result<Change, WaitReason> {
     let term = view.term();
     let all = evidence(view, term);
@@ -119,21 +119,22 @@ pub fn ballot(view: &View<'_>) -> Result<Change, WaitReason> {
     if !is_settled(view, &all, if opens_at_once { ELECT_GRACE } else { FAILED_GRACE }) {
         return Err(WaitReason::Candidate);
     }
-    if would_strand_a_fetcher(view, &all, base) {
-        return Err(WaitReason::Candidate);
+    if let Some(node) = fetcher_beyond(view.state, base.lsn, &all) {
+        return await_fetcher(view, node);
     }
     let tli = view.state.timeline_after(&best.lineage);
     Ok(Change::Elect(Ballot { term, leader, evidence: all, rule, parent_tli, tli }))
 }
 
-/// Whether a member may be fetching WAL beyond `base`. It could not follow a primary that starts there, although the
-/// opening rule would count on it, so writes would wait until it had been cloned again.
-fn would_strand_a_fetcher(view: &View<'_>, all: &[Evidence], base: Position) -> bool {
-    let is_early = view.timers.recruited_since.is_none_or(|t| view.now.since(t) < FIRST_FETCH_TIMEOUT);
-    is_early
-        && all.iter().any(|e| e.position > Some(base))
-        && all.iter().any(|e| handicap::is_fetching(view, &e.member))
-        && !on(Mutant::FetchOvertaken)
+/// Waits for a member to report the WAL that it has announced, and finally withdraws its announcement.
+fn await_fetcher(view: &View<'_>, node: &NodeId) -> Result<Change, WaitReason> {
+    let is_installing = view.state.member_id(node).is_some_and(|member| handicap::is_fetching(view, &member));
+    let timeout = if is_installing { FETCH_TIMEOUT } else { ANNOUNCED_TIMEOUT };
+    let (_, since) = view.timers.fetchers_since;
+    if view.now.since(since) < timeout || on(Mutant::FetchAwaitedForever) {
+        return Err(WaitReason::Candidate);
+    }
+    Ok(Change::Fetched { term: view.term(), node: node.clone(), to: None })
 }
 
 pub(crate) fn candidate<'a>(
@@ -246,7 +247,7 @@ pub(crate) fn named(state: &ClusterState) -> Option<&NodeId> {
 pub(crate) fn awaits_preferred(view: &View<'_>) -> bool {
     let preferred = view.state.leadership.preferred.as_ref().and_then(|node| view.state.member_id(node));
     let fetches = preferred.is_some_and(|member| handicap::is_fetching(view, &member));
-    let timeout = if fetches { PREFERRED_FETCH_TIMEOUT } else { PREFERRED_TIMEOUT };
+    let timeout = if fetches { FETCH_TIMEOUT } else { PREFERRED_TIMEOUT };
     // For a preferred candidate, the timeout starts only when the members' reports make an election safe.
     // Before that, no member can be elected or fetch WAL. In `async` mode, reaching that point takes seconds.
     let since = view.timers.recruited_since.unwrap_or(view.now);

@@ -5,6 +5,7 @@
 //! WAL that it fetches from.
 
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use cluster::command::Evidence;
 use cluster::mutant::{Mutant, on};
@@ -12,11 +13,14 @@ use cluster::recruited::is_valid;
 use cluster::{Action, ClusterState, Lineage, Lsn, MemberId, Position, Term, Timeline};
 
 use crate::election::ballot::{
-    CandidateReadiness, ELECT_GRACE, FAILED_GRACE, FIRST_FETCH_TIMEOUT, awaits_preferred, best, candidate,
-    evidence, fit, is_settled, may_be_chosen, named, required,
+    CandidateReadiness, ELECT_GRACE, awaits_preferred, best, candidate, evidence, fit, is_settled,
+    may_be_chosen, named, required,
 };
 use crate::state::View;
 use crate::verdict::WaitReason;
+
+/// If the best candidate has not finished fetching after this long, the others try too.
+const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The action that fetches missing WAL from another member during an election, if this member should do so
 /// now.
@@ -29,9 +33,7 @@ pub fn fast_forward(view: &View<'_>) -> Option<Action> {
         Err(WaitReason::UnreadableWal { .. }) => return repair(view, &all),
         Err(_) => return None,
     };
-    // Another answer can lower the required position. A member that had fetched beyond it would then diverge.
-    let grace = if on(Mutant::FetchHasty) { ELECT_GRACE } else { FAILED_GRACE };
-    if candidate(view, &all, needed).is_ok() || !is_settled(view, &all, grace) {
+    if candidate(view, &all, needed).is_ok() || !is_settled(view, &all, ELECT_GRACE) {
         return None;
     }
     let alive = |m: &MemberId| *m == me || view.fresh(m, view.timing().suspicion_ms).is_some();

@@ -41,6 +41,8 @@ pub struct Timers {
     pub resigned_since: Option<Time>,
     /// Since when enough members have reported their WAL positions for the current election to be safe.
     pub recruited_since: Option<Time>,
+    /// How many members have announced fetched WAL in the current election, and since when.
+    pub fetchers_since: (usize, Time),
     /// Suspicion is suspended until this time, because the agent's own loop was delayed.
     pub late_until: Time,
     pub switchover: Option<SwitchoverProgress>,
@@ -83,6 +85,10 @@ impl Timers {
         self.leased = leased;
         self.terms.saw(state.leadership.term, now);
         let seen = (state.leadership.term, state.leadership.phase);
+        let fetchers = state.leadership.fetched.len();
+        if seen != self.seen || fetchers != self.fetchers_since.0 {
+            self.fetchers_since = (fetchers, now);
+        }
         if seen != self.seen {
             self.seen = seen;
             self.phase_since = now;

@@ -31,7 +31,7 @@ macro_rules! env {
 
 env! {
     ReportBeforeCut "report-before-cut" "A member reads its WAL position before it stops acknowledging.",
-    FetchInstalledLate "fetch-installed-late" "A candidate installs fetched WAL after another member was elected.",
+    FetchUnannounced "fetch-unannounced" "A candidate installs fetched WAL without announcing it in the store.",
     PromiseNotDurable "promise-not-durable" "A promise is kept only in memory.",
     PromiseForgotten "promise-forgotten" "The promise is not reloaded after a restart.",
     CredentialStays "credential-stays" "The old term's credential is kept, so a restarted walreceiver can reconnect.",

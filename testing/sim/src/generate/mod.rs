@@ -206,6 +206,8 @@ fn with_restores(text: String, seed: u64, topology: &Topology) -> String {
 
 /// Appends long-lasting faults to the scenario, one at a time, each with a maximum allowed downtime.
 fn outages(text: &mut String, rng: &mut Rng, topology: &Topology, everybody: &str) {
+    // The limits hold at the current compatibility level. A real cluster has it from its creation.
+    text.push_str("maybe raise-level\n");
     for _ in 0..OUTAGES {
         let rehearsal = outage::draw(rng, &topology.all, &topology.data, topology.asynchronous);
         let _ = write!(

@@ -1,13 +1,15 @@
 //! Actions that attach a standby to the primary: follow, rewind, clone and fast-forward.
 
+use cluster::command::Change;
 use cluster::election_state::RebuildMethod;
 use cluster::report::ServerState;
-use cluster::state::Phase;
+use cluster::state::FETCH_LEVEL;
 use cluster::{Lsn, MemberId, Term};
 use failover::ActionOutcome;
 
-use super::{StepResult, done, failed};
-use crate::base::clock::ms;
+use super::{POLL_INTERVAL, StepResult, done, failed};
+use crate::actor::store::SUBMIT_LIMIT;
+use crate::base::clock::{Micros, ms};
 use crate::base::mutation::Env;
 use crate::base::network::HostIndex;
 use crate::base::server::{Obstacle, Process, SyncStandbyNames};
@@ -183,6 +185,7 @@ impl World {
         &mut self,
         at: HostIndex,
         step: u8,
+        waited: Micros,
         term: Term,
         holder: &MemberId,
         to: Lsn,
@@ -196,9 +199,23 @@ impl World {
         if step == 0 {
             return StepResult::Step(self.random_duration(ms(20), ms(300)) + self.fsync(at));
         }
-        if self.seen_by(at).leadership.phase != Phase::Revoking && !self.has_mutation(Env::FetchInstalledLate)
-        {
-            return failed("the election has ended", false);
+        let announces = self.seen_by(at).level >= FETCH_LEVEL && !self.has_mutation(Env::FetchUnannounced);
+        let node = self.hosts[at].name.clone();
+        if announces && step == 1 {
+            if !self.reaches_store(at) {
+                return failed("the store did not answer in time", false);
+            }
+            return match self.ask(&node, Change::Fetched { term, node: node.clone(), to: Some(to) }) {
+                Ok(()) => StepResult::Step(self.random_duration(ms(2), ms(50))),
+                Err(refused) => failed(&refused.to_string(), false),
+            };
+        }
+        // A Raft group commits the announcement later, if at all.
+        if announces && self.truth.leadership.fetched.get(&node) != Some(&to) {
+            if waited < SUBMIT_LIMIT {
+                return StepResult::Again(POLL_INTERVAL);
+            }
+            return failed("the store did not answer in time", false);
         }
         let mut theirs = self.hosts[from].server.wal.clone();
         if theirs.end() < to {

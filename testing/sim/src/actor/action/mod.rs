@@ -159,7 +159,7 @@ impl World {
             Action::Prepare { .. } => self.checkpoint_steps(at, running.step, 2),
             Action::Checkpoint { .. } => self.checkpoint_steps(at, running.step, 1),
             Action::FastForward { term, holder, to, .. } => {
-                self.fast_forward(at, running.step, term, &holder, to)
+                self.fast_forward(at, running.step, waited, term, &holder, to)
             }
             Action::Promote { term, timeline, rule, rule_number } => {
                 self.promote(at, running, waited, OpenOrder { term, timeline, rule_number }, &rule)

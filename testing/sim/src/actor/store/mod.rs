@@ -21,7 +21,7 @@ use crate::world::World;
 use crate::world::point::InjectionPoint;
 
 /// How long an agent waits for the result of a command.
-const SUBMIT_LIMIT: Micros = ms(2000);
+pub(super) const SUBMIT_LIMIT: Micros = ms(2000);
 /// How long an agent waits for a linearizable read.
 const READ_LIMIT: Micros = ms(1000);
 /// The shortest and longest duration of a Raft election.
@@ -212,6 +212,7 @@ pub fn kind_of(change: &Change) -> &'static str {
     match change {
         Change::Claim { .. } => "claim",
         Change::BeginTerm { .. } => "begin-term",
+        Change::Fetched { .. } => "fetched",
         Change::Elect(_) => "elect",
         Change::BeginAndElect(_) => "begin-and-elect",
         Change::Opened { .. } => "opened",
