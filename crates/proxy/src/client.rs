@@ -46,6 +46,7 @@ use wire::frame::HEADER_BYTES;
 use self::admission::Admission;
 use self::context::ClientContext;
 use self::info::ClientInfo;
+use self::pins::PinWait;
 use self::pipeline_window::PipelineWindow;
 use crate::base::control::{ClientControl, ClientSignal};
 use crate::base::stats::PoolStat;
@@ -92,8 +93,7 @@ pub struct Client {
     sent_fatal: bool,
     /// The buffered input waits for a reply from the server, so the client's socket is not read.
     stalled: bool,
-    /// The buffered input waits for the scheduler's decision on a pin.
-    awaits_pin: bool,
+    pin_wait: PinWait,
     /// The thread's poll count when this client last read from its server. It shows whether other clients
     /// have run since.
     turn: u64,
@@ -152,7 +152,7 @@ impl Client {
             sent_terminate: false,
             sent_fatal: false,
             stalled: false,
-            awaits_pin: false,
+            pin_wait: PinWait::No,
             turn: 0,
             lost: None,
             termination: None,
@@ -464,8 +464,7 @@ impl Client {
         if asks && !self.try_assign_server(cx)? {
             return Ok(());
         }
-        let mut pin_policy = self.pin_policy();
-        self.awaits_pin = false;
+        let mut pin_policy = self.take_pin_policy();
         loop {
             let (step, sent) = self.feed(cx, pin_policy)?;
             if sent.is_err() {
@@ -593,7 +592,9 @@ impl Client {
                 if !was_busy && self.session.owes_commit() {
                     server.begin_sent = Some(Instant::now());
                 }
-                self.fresh &= out.to_server.is_empty() && out.to_client.is_empty();
+                // A client that asks for a pin must keep its connection and its place, although a reset was sent.
+                let has_only_asked = taken.step == ClientStep::NeedsPin && taken.bytes == 0;
+                self.fresh &= out.to_server.is_empty() && out.to_client.is_empty() || has_only_asked;
                 server.socket.send(cx, &out.to_server, source)
             }
             None => Ok(()),

@@ -5,6 +5,7 @@ use std::task::Context;
 use route::session::ConnectionLoss;
 use wire::back::{Diagnostic, TransactionStatus};
 
+use super::pins::PinWait;
 use super::{ADMIN_SHUTDOWN_MESSAGE, Client, SessionEnd, cancel, timeouts};
 use crate::base::control::ClientSignal;
 use crate::pool::pooled::PooledServer;
@@ -88,6 +89,9 @@ impl Client {
     }
 
     fn cancel(&mut self, cx: &mut Context<'_>) {
+        if self.pin_wait == PinWait::Waiting {
+            self.pin_wait = PinWait::Canceled;
+        }
         if let Some(waiter) = self.waiting.take() {
             waiter.is_abandoned.set(true);
             self.lost = None;

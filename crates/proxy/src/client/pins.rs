@@ -11,9 +11,22 @@ use crate::base::control::ClientSignal;
 /// The earlier pins can belong to any thread, so a waiting client polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
+/// Whether the buffered input waits for the scheduler's decision on a pin.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum PinWait {
+    #[default]
+    No,
+    Waiting,
+    Canceled,
+}
+
 impl Client {
+    /// Ends any wait, because the input is about to be processed again.
     #[inline]
-    pub(super) fn pin_policy(&self) -> PinPolicy {
+    pub(super) fn take_pin_policy(&mut self) -> PinPolicy {
+        if std::mem::take(&mut self.pin_wait) == PinWait::Canceled {
+            return PinPolicy::Cancel;
+        }
         if self.ctx.pooler.global.scheduler.has_many_pins() { PinPolicy::Ask } else { PinPolicy::Allow }
     }
 
@@ -26,7 +39,8 @@ impl Client {
             PinVerdict::Granted => Some(PinPolicy::Allow),
             PinVerdict::Refused => Some(PinPolicy::Refuse),
             PinVerdict::Wait => {
-                (self.stalled, self.awaits_pin) = (true, true);
+                self.stalled = true;
+                self.pin_wait = PinWait::Waiting;
                 let control = self.control.clone();
                 tokio::task::spawn_local(async move {
                     tokio::time::sleep(POLL_INTERVAL).await;
@@ -43,7 +57,7 @@ impl Client {
         let Some(grant) = self.server.as_mut().and_then(|server| server.slot.grant()) else { return };
         if self.session.is_pinning() {
             grant.pin();
-        } else if !self.awaits_pin {
+        } else if self.pin_wait != PinWait::Waiting {
             grant.unpin();
         }
     }

@@ -90,7 +90,10 @@ impl Grant {
     pub fn request_pin(&mut self, size: usize) -> PinVerdict {
         let id = self.pin();
         let now = self.shared.time(Instant::now());
-        self.shared.read(|scheduler| scheduler.decide_on_pin(self.limits, id, size, now))
+        self.shared.change(|scheduler| {
+            scheduler.renew_pin(self.limits, id, now);
+            scheduler.decide_on_pin(self.limits, id, size, now)
+        })
     }
 
     #[inline]

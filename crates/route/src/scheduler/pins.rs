@@ -19,7 +19,7 @@ pub type PinId = u64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PinVerdict {
     Granted,
-    /// Ask again shortly. This is the answer for at most `BRIEF_PIN`.
+    /// Ask again shortly.
     Wait,
     Refused,
 }
@@ -34,6 +34,13 @@ impl Scheduler {
             self.update_crowding(index);
         }
         id
+    }
+
+    /// Call this whenever a waiting client asks again, so that its wait does not count toward the age of its pin.
+    pub fn renew_pin(&mut self, limits: Limits, id: PinId, now: Time) {
+        for index in limits.0 {
+            self.limits[index].pins.insert(id, now);
+        }
     }
 
     pub fn unpin(&mut self, limits: Limits, id: PinId) {

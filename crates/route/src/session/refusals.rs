@@ -16,6 +16,8 @@ pub enum PinPolicy {
     /// The session stops before it, with `ClientStep::NeedsPin`.
     Ask,
     Refuse,
+    /// It fails, because the client has canceled it while it waited.
+    Cancel,
 }
 
 impl Session {
@@ -78,6 +80,8 @@ impl Session {
                 "TAN0848: this statement needs a dedicated server connection, and too few are left",
             )
             .hint("List the pinned clients with \"tanist status\" or SHOW PINS, or increase max_connections.")
+        } else if self.pin_policy == PinPolicy::Cancel && self.would_pin(text, traits, parameters) {
+            Diagnostic::error("57014", "canceling statement due to user request")
         } else {
             return traits.sets.then(|| read_after::refusal(text)).flatten();
         };

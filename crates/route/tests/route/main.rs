@@ -7,6 +7,7 @@ mod in_doubt;
 mod logins;
 mod loss;
 mod messages;
+mod pin_policy;
 mod pitfalls;
 mod pool;
 mod retry;

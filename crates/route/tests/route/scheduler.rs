@@ -290,6 +290,8 @@ fn requests_for_a_pin_wait_in_order_until_earlier_pins_end_or_last() {
     scheduler.unpin(limits, ids[0]);
     assert_eq!(last_three(&scheduler, start), [PinVerdict::Granted, PinVerdict::Granted, PinVerdict::Wait]);
     assert_eq!(last_three(&scheduler, Time(BRIEF_PIN))[2], PinVerdict::Refused);
+    scheduler.renew_pin(limits, ids[8], Time(BRIEF_PIN));
+    assert_eq!(last_three(&scheduler, Time(BRIEF_PIN))[2], PinVerdict::Wait);
     ids.iter().for_each(|id| scheduler.unpin(limits, *id));
     assert!(!scheduler.has_many_pins());
 }
