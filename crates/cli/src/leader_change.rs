@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use api::requests::CommandOutcome;
+use api::status::Activity;
 use api::{Client, Status};
 use cluster::NodeId;
 
 /// How long to wait for a new primary while no member reports progress.
 const SETTLED_LIMIT: Duration = Duration::from_secs(60);
-/// A member that begins long work more often than this is repeating work that fails, such as a clone.
-const WORK_STARTS_MAX: u32 = 5;
+/// A member that begins a clone more often than this is repeating one that fails.
+const CLONES_MAX: u32 = 5;
 /// After this time, a terminal shows what the change is waiting for.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(3);
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
@@ -52,7 +53,7 @@ pub async fn wait_for_leader(
         asked_all = Instant::now();
         // Requests can fail briefly while the primary changes.
         let Ok(now) = client.current_status().await else { continue };
-        if now.rds.is_none() && work.advances(&now) {
+        if now.rds.is_none() && work.record(&now) {
             advanced = Instant::now();
         }
         // An RDS promotion always takes minutes.
@@ -92,26 +93,25 @@ pub async fn wait_for_leader(
     )
 }
 
-/// Tells long work on a member from work that keeps failing and beginning again.
+/// Distinguishes long work on a member from a clone that keeps failing and beginning again.
 #[derive(Default)]
 struct MemberWork {
-    working: BTreeSet<String>,
-    starts: BTreeMap<String, u32>,
+    cloning: BTreeSet<String>,
+    clones_begun: BTreeMap<String, u32>,
 }
 
 impl MemberWork {
-    fn advances(&mut self, status: &Status) -> bool {
+    /// Counts the clones that have begun, and returns whether any member is advancing.
+    fn record(&mut self, status: &Status) -> bool {
         let mut advances = false;
         for member in &status.members {
-            if member.progress.is_none() {
-                self.working.remove(&member.name);
-                continue;
+            let begun = self.clones_begun.entry(member.name.clone()).or_default();
+            if member.state != Activity::Cloning || member.progress.is_none() {
+                self.cloning.remove(&member.name);
+            } else if self.cloning.insert(member.name.clone()) {
+                *begun += 1;
             }
-            let starts = self.starts.entry(member.name.clone()).or_default();
-            if self.working.insert(member.name.clone()) {
-                *starts += 1;
-            }
-            advances |= *starts <= WORK_STARTS_MAX;
+            advances |= member.progress.is_some() && *begun <= CLONES_MAX;
         }
         advances
     }
@@ -180,19 +180,22 @@ mod tests {
     }
 
     #[test]
-    fn only_work_that_does_not_keep_restarting_extends_the_wait() {
+    fn a_clone_that_keeps_beginning_again_does_not_extend_the_wait() {
         let with_progress = |progress: Option<&str>| {
-            let member =
-                api::status::MemberStatus { progress: progress.map(String::from), ..Default::default() };
+            let member = api::status::MemberStatus {
+                state: Activity::Cloning,
+                progress: progress.map(String::from),
+                ..Default::default()
+            };
             Status { members: vec![member], ..Status::default() }
         };
         let (cloning, idle) = (with_progress(Some("clone")), with_progress(None));
         let mut work = MemberWork::default();
-        for _ in 0..WORK_STARTS_MAX {
-            assert!((0..100).all(|_| work.advances(&cloning)));
-            assert!(!work.advances(&idle));
+        for _ in 0..CLONES_MAX {
+            assert!((0..100).all(|_| work.record(&cloning)));
+            assert!(!work.record(&idle));
         }
-        assert!(!work.advances(&cloning));
+        assert!(!work.record(&cloning));
     }
 
     #[test]
