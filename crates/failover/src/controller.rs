@@ -499,7 +499,7 @@ fn ms_of(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The election waits for a member that fetches WAL, so the others must learn of that before any WAL has arrived.
+/// The election may wait for a member that fetches WAL, so the others must learn of that before any WAL has arrived.
 fn initial_progress(action: &Action) -> Option<Progress> {
     let Action::FastForward { holder, to, .. } = action else { return None };
     Some(Progress::of_fetch(&holder.node, *to, None))

@@ -273,8 +273,11 @@ impl ActionContext {
 
     /// Fails if the election has ended. Its winner may lack the fetched WAL, and the standby could then not follow it.
     async fn announce_fetched(&self, term: Term, to: Lsn) -> Result<()> {
-        if self.view.state().level < FETCH_LEVEL {
-            return Ok(());
+        let state = self.view.state();
+        if state.level < FETCH_LEVEL {
+            // Older voters reject the announcement, and this member may learn of the election too late.
+            let is_electing = state.leadership.phase == Phase::Revoking;
+            return if is_electing { Ok(()) } else { Err(cancelled_error("the election has ended")) };
         }
         let node = self.view.me();
         let change = Change::Fetched { term, node: node.clone(), to: Some(to) };

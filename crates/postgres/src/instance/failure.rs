@@ -31,7 +31,7 @@ impl LastFailure {
         match (&self.file_error, &self.server_error, &self.rebuild_error) {
             // The agent tries the old directory again between clones, and that must not hide why they fail.
             (None, Some(start), Some(rebuild)) => {
-                Some(format!("{start}; rebuilding it failed too: {rebuild}"))
+                Some(format!("{start}; the last rewind or clone also failed: {rebuild}"))
             }
             (Some(why), ..) | (None, Some(why), None) | (None, None, Some(why)) => Some(why.clone()),
             (None, None, None) => None,

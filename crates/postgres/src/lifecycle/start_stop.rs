@@ -375,16 +375,17 @@ impl Lifecycle {
     /// caller is canceled, nothing starts the server or replaces the directory until this finishes.
     pub async fn put_in_place(&self, staged: StagedWal, lineage: Lineage, to: Lsn) -> Result<()> {
         let is_damaged = self.scanner.damage().is_some();
-        let put = self.change_data_dir(move || {
+        let scanner = self.scanner.clone();
+        self.change_data_dir(move || {
             if is_damaged {
                 staged.keep_local_tail(to)?;
             }
-            Ok(staged.finish(&lineage, to)?)
-        });
-        let put = put.await;
-        // Clear the cached end of WAL even after a failure, because some segments may have been installed.
-        self.scanner.forget_stopped_end();
-        put
+            let installed = staged.finish(&lineage, to);
+            // Clear the cached end of WAL even after a failure, because some segments may have been installed.
+            scanner.forget_stopped_end();
+            Ok(installed?)
+        })
+        .await
     }
 
     /// Adjusts the history files so that the latest timeline is the one on which the WAL ends. The server
