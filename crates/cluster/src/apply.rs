@@ -25,11 +25,12 @@ mod trim;
 
 use crate::backup::BackupSettings;
 use crate::command::{Change, Command, StandbyChange};
+use crate::fleet::Fleet;
 use crate::history::HistoryEvent;
 use crate::history::reason::Reason;
 use crate::refused::CommandRefusal;
 use crate::state::{ClusterState, FIRST_LEVEL, HISTORY_MAX};
-use crate::types::NodeId;
+use crate::types::{NodeId, Timeline};
 
 impl ClusterState {
     /// Returns the state after `command`, or the reason why the command is refused.
@@ -71,12 +72,7 @@ impl ClusterState {
         match &c.change {
             Change::Claim { cluster, settings, members, store, adopts, rds } => {
                 members::claim(self, c, cluster, settings, members, *store)?;
-                backup::follow_settings(self, c, &BackupSettings::default());
-                if let Some(fleet) = rds {
-                    return rds::claim(self, c, fleet);
-                }
-                members::elect_claimer(self, c)?;
-                members::reserve_first_timeline(self, *adopts)
+                self.start_cluster(c, rds.as_deref(), *adopts)
             }
             Change::Rds { revision, step } => rds::step(self, c, *revision, step),
             Change::BeginTerm { term, trigger } => election::begin(self, c, *term, trigger),
@@ -137,6 +133,21 @@ impl ClusterState {
             Change::Operation(kind, change) => operation_record::change(self, c, *kind, change),
             Change::Backup(change) => backup::step(self, c, change),
         }
+    }
+
+    /// Completes a claim: takes over the RDS instances, or makes the claimer the first primary.
+    fn start_cluster(
+        &mut self,
+        c: &Command,
+        fleet: Option<&Fleet>,
+        adopts: Option<Timeline>,
+    ) -> Result<(), CommandRefusal> {
+        backup::follow_settings(self, c, &BackupSettings::default());
+        if let Some(fleet) = fleet {
+            return rds::claim(self, c, fleet);
+        }
+        members::elect_claimer(self, c)?;
+        members::reserve_first_timeline(self, adopts)
     }
 
     fn requested(&mut self, c: &Command, requester: &str, change: &Change) -> Result<(), CommandRefusal> {

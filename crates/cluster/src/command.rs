@@ -7,7 +7,7 @@ use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{BACKUP_LEVEL, BackupChange, EXTENDED_LEVEL};
+use crate::backup::BackupChange;
 use crate::epoch::CutoverChange;
 use crate::fleet::{self, Fleet};
 use crate::history::incident::{INCIDENT_LEVEL, Incident};
@@ -298,14 +298,7 @@ impl Change {
         match self {
             Self::SetSettings { settings, .. } => settings.level().unwrap_or(FIRST_LEVEL),
             Self::RunScheduledTask { change, .. } => change.level(),
-            Self::Backup(change) => match &**change {
-                BackupChange::Finish { success, .. } if success.details.is_some() => EXTENDED_LEVEL,
-                BackupChange::Request { .. }
-                | BackupChange::Claim { .. }
-                | BackupChange::Finish { .. }
-                | BackupChange::Fail { .. }
-                | BackupChange::Chain { .. } => BACKUP_LEVEL,
-            },
+            Self::Backup(change) => change.level(),
             Self::Operation(..) => OPERATION_LEVEL,
             Self::Cutover(change) => change.level(),
             Self::RestartForSlots { .. } => crate::operation::SLOT_RESTART_LEVEL,

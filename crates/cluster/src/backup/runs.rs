@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
+use super::{BACKUP_LEVEL, EXTENDED_LEVEL};
 use crate::types::{Lsn, NodeId, Term, Timeline};
 
 /// The backup state of a cluster. It has its default value until backups are first enabled.
@@ -194,6 +195,20 @@ pub enum BackupChange {
         after_run: u64,
         broken: Option<String>,
     },
+}
+
+impl BackupChange {
+    /// The compatibility level that this change requires.
+    pub(crate) fn level(&self) -> u32 {
+        match self {
+            Self::Finish { success, .. } if success.details.is_some() => EXTENDED_LEVEL,
+            Self::Request { .. }
+            | Self::Claim { .. }
+            | Self::Finish { .. }
+            | Self::Fail { .. }
+            | Self::Chain { .. } => BACKUP_LEVEL,
+        }
+    }
 }
 
 /// An entry in the history. Routine successes and repeated failures are omitted.

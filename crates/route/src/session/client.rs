@@ -33,6 +33,11 @@ pub(super) fn refuse_block(out: &mut SendPlans) {
     out.to_client.make(|to| error.put(to));
 }
 
+/// The text of a Query message. The beginning of a long message has no terminating zero byte.
+fn without_terminator(body: &[u8]) -> &[u8] {
+    body.strip_suffix(&[0]).unwrap_or(body)
+}
+
 impl Session {
     /// Processes bytes from the client. `backend` is the assigned server, if any.
     pub fn front(
@@ -314,10 +319,7 @@ impl Session {
         if whole.is_none() && message.header.bytes() <= PARSE_BYTES_MAX as u64 {
             return message.whole();
         }
-        let text = match whole.unwrap_or(message.beginning()) {
-            [text @ .., 0] => text,
-            text => text,
-        };
+        let text = without_terminator(whole.unwrap_or(message.beginning()));
         let mut traits = sql::classify(text);
         let is_lsn_query = whole.is_some() && traits.verb == StatementKind::Other && sql::is_lsn_query(text);
         if is_lsn_query {
