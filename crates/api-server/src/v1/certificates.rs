@@ -1,11 +1,15 @@
 //! `/v1/certificates`: shows the members' certificates, starts their rotation, and issues certificates to proxies.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use api::certificates::{HostCertificate, MemberCertificates, ProxyCertificate, RotateCertificatesBody};
 use axum::response::Response;
 use cluster::CommandRefusal;
 use cluster::operation::{OperationChange, OperationKind};
 use peers::certs::CertificateAuthority;
 use peers::{Principal, TrustStore};
+use postgres::roles::{is_link_role, link_role};
 use store::SubmitError;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -21,6 +25,8 @@ use agent::rotations::coordinator::{Coordinator, Waited};
 use agent::rotations::members::Members;
 use agent::rpc::PeerCall;
 use agent::security::certificates::{self, ROTATION_LIMIT};
+
+const CATALOG_LIMIT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn show_certificates(api: ApiState, _: Request) -> HttpResult<MemberCertificates> {
     let members = Members::of(&api.dispatcher);
@@ -77,7 +83,7 @@ async fn rotate(
         .ask_all::<HostCertificate>(PeerCall::Certificate)
         .await
         .map_err(incomplete)?;
-    let (replaces_ca, others) = (body.authority || body.finish, outside_trust(api));
+    let (replaces_ca, others) = (body.authority || body.finish, outside_trust(api).await);
     let needs_confirmation = body.authority && !body.finish && others.is_some();
     let start = |fingerprint| OperationChange::Start { fingerprint, needs_confirmation };
     let operation = match coordinator.running() {
@@ -120,8 +126,8 @@ async fn rotate(
 }
 
 /// Who has a copy of the CA's certificate that only the operator can replace, and how.
-fn outside_trust(api: &ApiState) -> Option<String> {
-    let (proxies, state) = (api.shared.standalone_proxies(), api.store.state());
+async fn outside_trust(api: &ApiState) -> Option<String> {
+    let (proxies, links) = (api.shared.standalone_proxies(), issued_links(api).await);
     let mut all = Vec::new();
     if !proxies.is_empty() {
         all.push(format!(
@@ -130,14 +136,29 @@ fn outside_trust(api: &ApiState) -> Option<String> {
         ));
     }
     // On loopback, a link does not use TLS.
-    if !state.links.is_empty() && api.dispatcher.context.local.pg.config().listens_beyond_loopback() {
-        let roles = Vec::from_iter(state.links.iter().map(String::as_str)).join(", ");
+    if !links.is_empty() && api.dispatcher.context.local.pg.config().listens_beyond_loopback() {
+        let roles = Vec::from_iter(links).join(", ");
         all.push(format!(
             "the standby clusters that log in as {roles}, which need 'tanist site follow' with a link from \
              'tanist site link NAME --renew'"
         ));
     }
     (!all.is_empty()).then(|| all.join("; "))
+}
+
+/// The roles of this cluster's links. The state lists only those that a primary has seen streaming, so the
+/// catalog is read too, if this member has a running server.
+async fn issued_links(api: &ApiState) -> BTreeSet<String> {
+    let state = api.store.state();
+    let mut links = state.links.clone();
+    // A standby cluster's catalog has the roles of its source, and its own stays there after a promotion.
+    if state.follows.is_none()
+        && let Ok(Ok(roles)) = timeout(CATALOG_LIMIT, api.dispatcher.context.local.roles.link_roles()).await
+    {
+        let own = link_role(&state.cluster);
+        links.extend(roles.into_iter().filter(|role| is_link_role(role) && *role != own));
+    }
+    links
 }
 
 fn incomplete(why: impl std::fmt::Display) -> Response {
