@@ -1,10 +1,12 @@
 //! Crashes, hangs and switchovers of the primary lose no acknowledged commit.
 
+use std::process::Stdio;
+
 use cluster::Durability;
 use fault_matrix::fault;
 use playground::layout::PlannedNode;
 
-use crate::harness::{TestCluster, local_sql, run_test, wait_until_quiet};
+use crate::harness::{TestCluster, local_sql, run_test, wait_until, wait_until_quiet};
 
 #[test]
 fn a_switchover_there_and_back_loses_nothing() {
@@ -84,6 +86,35 @@ fn writes_stop_without_standbys_and_resume_when_one_returns() {
         assert_eq!(cluster.term().await, term, "unexpected election");
         cluster.stage.start(&standbys[1]).unwrap();
         cluster.end().await;
+    });
+}
+
+#[test]
+fn a_leftover_wal_sender_does_not_keep_a_standby_from_becoming_synchronous() {
+    run_test(async {
+        let cluster = TestCluster::begin("leftover-sender", 3).await;
+        let (plan, leader) = (&cluster.stage.plan, cluster.leader().await);
+        let standby = plan.data_nodes().find(|n| n.name != leader.name).unwrap();
+        let name = standby.name.to_string();
+        fault::kill_node(&cluster.stage, standby);
+        cluster.wait_until("its removal from the sync set", |s| !s.sync.names.contains(&name)).await;
+        // This idle session resembles the sender of a host that lost power before it began to stream.
+        let _leftover = tokio::process::Command::new(plan.pg_bin.join("psql"))
+            .args(["-Xq", "-U", "postgres", "-p", &leader.postgres.to_string(), "-h"])
+            .arg(plan.node_dir(&leader).join("run"))
+            .arg(format!("dbname=postgres replication=database application_name={name}_1"))
+            .stdin(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        let states = format!(
+            "SELECT string_agg(state, ' ' ORDER BY state) FROM pg_stat_replication WHERE application_name = '{name}_1'"
+        );
+        wait_until(|| local_sql(&cluster, &leader, &states).trim() == "startup", "the leftover sender").await;
+        cluster.stage.start(standby).unwrap();
+        cluster.wait_until("its return to the sync set", |s| s.sync.names.contains(&name)).await;
+        let both = || local_sql(&cluster, &leader, &states).trim() == "startup streaming";
+        wait_until(both, "both senders").await;
     });
 }
 

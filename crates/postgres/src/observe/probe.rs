@@ -6,6 +6,7 @@ mod replay_lag;
 mod stopped;
 mod without_sql;
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::{Duration, Instant};
@@ -381,7 +382,7 @@ impl Prober {
         let waiters = read(row, "waiters").unwrap_or(0);
         let replies = rows.iter().filter(|r| !is_impostor(r));
         let replies = replies.filter_map(|r| Some((progress(r)?, text(r, "reply_time"))));
-        let standbys = self.replies.lock().with_ages(replies, Instant::now());
+        let standbys = one_per_member(self.replies.lock().with_ages(replies, Instant::now()));
         // `archive_command` reads as "(disabled)" while `archive_mode` is off. The archiving report starts
         // empty, and `Archiver` fills it in later.
         let archives =
@@ -483,6 +484,14 @@ fn progress(row: &SimpleQueryRow) -> Option<StandbyProgress> {
         replay_rate: 0,
         member,
     })
+}
+
+/// Keeps the most advanced WAL sender of each member. If a host disappears while its sender has unacknowledged
+/// data but is not streaming yet, that sender remains until TCP gives up, which takes about 15 minutes.
+fn one_per_member(mut senders: Vec<StandbyProgress>) -> Vec<StandbyProgress> {
+    senders.sort_by_key(|sender| (sender.member.clone(), Reverse((sender.streaming, sender.flush))));
+    senders.dedup_by(|later, first| later.member == first.member);
+    senders
 }
 
 /// SQL returns the identifier as a `bigint`, which is negative if `initdb` ran after January 2038.
