@@ -48,7 +48,8 @@ pub const OLD_SETTINGS_MAX: usize = 16;
 /// the cluster reaches that level. The primary raises the cluster's level once every member supports the new
 /// one.
 pub const LEVEL: u32 = 7;
-/// The compatibility level from which a manually promoted server can be elected, and damaged WAL can be given up.
+/// The compatibility level from which a manually promoted server can be elected, damaged WAL can be given up,
+/// and a failover can cancel a removal.
 pub const SALVAGE_LEVEL: u32 = 7;
 /// The compatibility level from which a candidate announces fetched WAL before it installs it.
 pub const FETCH_LEVEL: u32 = 7;

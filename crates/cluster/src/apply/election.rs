@@ -25,6 +25,9 @@ pub(super) fn begin(s: &mut ClusterState, c: &Command, term: Term, trigger: &Tri
     if !matches!(trigger, Trigger::HandedOver { .. }) {
         s.release_manually_promoted();
     }
+    if let Trigger::Operator { to: Some(node), .. } = trigger {
+        cancel_removal(s, node);
+    }
     trigger::check(s, trigger)?;
     let old_leader = s.leadership.leader.as_ref().map(|m| m.node.clone());
     s.leadership.term = term;
@@ -43,6 +46,17 @@ pub(super) fn begin(s: &mut ClusterState, c: &Command, term: Term, trigger: &Tri
     }
     s.note(c, Reason::TermBegan { trigger: trigger.clone(), old_leader });
     Ok(())
+}
+
+/// Keeps the member that an operator names during an election. Only a primary can complete a removal, so the cluster
+/// would otherwise stay down if no other member can be promoted.
+fn cancel_removal(s: &mut ClusterState, node: &NodeId) {
+    if s.leadership.phase == Phase::Revoking
+        && s.level >= SALVAGE_LEVEL
+        && let Some(member) = s.members.get_mut(node)
+    {
+        member.leaving = false;
+    }
 }
 
 pub(super) fn check_term(s: &ClusterState, asked: Term) -> Result<()> {

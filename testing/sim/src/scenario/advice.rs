@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use cluster::command::MemberState;
+use cluster::command::{Kind, Member, MemberState};
 use cluster::manual_promotion::QUARANTINE_PREFIX;
+use cluster::state::Phase;
 use failover::forecast::{self, ClusterSnapshot};
 
 use crate::actor::operator::{ask, reports};
@@ -15,7 +16,10 @@ const INTERVAL: Duration = Duration::from_secs(6);
 const LOOKS_MAX: u32 = 20;
 
 pub(super) fn obey(world: &mut World) {
-    if !world.observed.may_need_operator {
+    if has_excluded_candidate(world) {
+        // Unlike real agents, the simulated ones do not raise the level by themselves.
+        let _ = ask(world, &parse("raise-level")[0]);
+    } else if !world.observed.may_need_operator {
         return;
     }
     for _ in 0..LOOKS_MAX {
@@ -32,6 +36,12 @@ pub(super) fn obey(world: &mut World) {
         // The next look repeats a command that could not reach the store.
         let _ = ask(world, &line);
     }
+}
+
+/// Whether an election is under way in which a member can be promoted only on request.
+fn has_excluded_candidate(world: &World) -> bool {
+    let is_excluded = |m: &Member| m.kind == Kind::Data && m.has_membership() && (m.leaving || !m.leads());
+    world.truth.leadership.phase == Phase::Revoking && world.truth.members.values().any(is_excluded)
 }
 
 /// One of the advised commands, as a scenario line.

@@ -1,5 +1,5 @@
-//! Explains damaged WAL, failed promotions and manual ones for `tanist status`. Every command that it advises has passed the
-//! forecast that the agent will apply to it.
+//! Explains damaged WAL, excluded candidates, failed promotions and manual ones for `tanist status`. Every command that
+//! it advises has passed the forecast that the agent will apply to it.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -11,7 +11,7 @@ use cluster::manual_promotion::ManualPromotion;
 use cluster::recruited::is_valid;
 use cluster::report::{Report, ServerReport};
 use cluster::state::Phase;
-use cluster::{ClusterState, MemberId, NodeId, Problem};
+use cluster::{ClusterState, CommandRefusal, MemberId, NodeId, Problem};
 
 use super::evidence::{expected_evidence, required_position};
 use super::failover::{FailoverRequest, failover, has_lost_wal};
@@ -28,6 +28,7 @@ pub fn obstacles(snapshot: ClusterSnapshot<'_>) -> Vec<Problem> {
         return all;
     }
     all.extend(unreadable_wal(snapshot));
+    all.extend(excluded_candidate(snapshot));
     all.extend(failed_promotions(state));
     for (id, member) in state.member_ids().filter(|(_, member)| member.has_membership()) {
         let Some(report) = snapshot.alive(&id.node).filter(|r| r.promises.rebuilding.is_none()) else {
@@ -102,6 +103,35 @@ fn failed_promotions(state: &ClusterState) -> Option<Problem> {
         "remove the cause that its agent's log gives, or stop Tanist on {node} so that it is passed over"
     );
     Some(Problem::new("TAN0468", what, advice).on(node))
+}
+
+/// Reports an election whose only possible candidate is excluded by its tags, by maintenance or by its removal.
+fn excluded_candidate(snapshot: ClusterSnapshot<'_>) -> Option<Problem> {
+    let state = snapshot.state;
+    if state.leadership.phase != Phase::Revoking {
+        return None;
+    }
+    let by = &reachable(snapshot).next()?.member.node;
+    let unnamed = failover(snapshot, &request(state, by, None, &[]));
+    if !matches!(unnamed, Err(ForecastError::Refused(CommandRefusal::NoCandidate(_)))) {
+        return None;
+    }
+    for (node, member) in state.members.iter().filter(|(_, member)| member.leaving || !member.leads()) {
+        let named = request(state, by, Some(node), &[]);
+        let is_being_elected = state.leadership.preferred == named.to && !member.leaving;
+        if is_being_elected || failover(snapshot, &named).is_err() {
+            continue;
+        }
+        let (why, effect) = if member.leaving {
+            ("is being removed", "cancel its removal and promote it")
+        } else {
+            ("is excluded from automatic failover", "promote it")
+        };
+        let what = format!("no primary can be elected: {node} has every acknowledged commit, but {why}");
+        let advice = format!("bring back another member or, to {effect}, {}", phrase(snapshot, &named));
+        return Some(Problem::new("TAN0118", what, advice).on(node));
+    }
+    None
 }
 
 /// Reports an election that waits because WAL is unreadable.
