@@ -86,8 +86,6 @@ pub struct Scheduler {
     limits: Vec<Limit>,
     waiters: BTreeMap<QueueId, (Waiter, Limits)>,
     next_pin: PinId,
-    /// The limits of which pins have taken half or more.
-    crowded: BTreeSet<usize>,
 }
 
 impl Scheduler {
@@ -105,7 +103,6 @@ impl Scheduler {
     pub fn configure(&mut self, limits: Limits, scope: Scope, max: usize) {
         let index = limits.0[scope as usize];
         self.limits[index].configured = if max == 0 { None } else { Some(max) };
-        self.update_crowding(index);
     }
 
     /// Records what PostgreSQL has reported; `None` if it has no such limit.
@@ -117,7 +114,6 @@ impl Scheduler {
             Scope::Server => Observation::of_server(usage, own, limit.observed, now),
             Scope::User | Scope::Database => Observation::of_connection_limit(usage, own, now),
         });
-        self.update_crowding(index);
     }
 
     /// Records that PostgreSQL has refused a login at this limit. For a moment, the pools share what they have.

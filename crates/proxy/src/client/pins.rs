@@ -1,4 +1,4 @@
-//! Tells the scheduler of a client's pin, and asks it first when pins are scarce.
+//! Tells the scheduler of a client's pin, and asks it before the client pins a connection.
 
 use std::time::Duration;
 
@@ -24,10 +24,11 @@ impl Client {
     /// Ends any wait, because the input is about to be processed again.
     #[inline]
     pub(super) fn take_pin_policy(&mut self) -> PinPolicy {
-        if std::mem::take(&mut self.pin_wait) == PinWait::Canceled {
-            return PinPolicy::Cancel;
+        match std::mem::take(&mut self.pin_wait) {
+            PinWait::Canceled => PinPolicy::Cancel,
+            // Even if there is room now, other threads could take it before this pin is counted.
+            PinWait::No | PinWait::Waiting => PinPolicy::Ask,
         }
-        if self.ctx.pooler.global.scheduler.has_many_pins() { PinPolicy::Ask } else { PinPolicy::Allow }
     }
 
     /// The policy for the statement at which the session has stopped; `None` if the client must wait.

@@ -37,11 +37,10 @@ impl PoolContext {
 impl Pool {
     fn refuses_pins(&self, ctx: &PoolContext, server: &str) -> bool {
         let shared = &ctx.global.scheduler;
-        shared.has_many_pins()
-            && shared.change(|scheduler| {
-                let limits = scheduler.limits(&self.key.user, &self.key.database, server);
-                let now = shared.time(ctx.now.get());
-                scheduler.decide_on_pin(limits, PinId::MAX, self.share.size(), now) == PinVerdict::Refused
-            })
+        shared.change(|scheduler| {
+            let limits = scheduler.limits(&self.key.user, &self.key.database, server);
+            let now = shared.time(ctx.now.get());
+            scheduler.decide_on_pin(limits, PinId::MAX, self.share.size(), now) == PinVerdict::Refused
+        })
     }
 }

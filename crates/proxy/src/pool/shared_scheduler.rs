@@ -14,8 +14,6 @@ pub struct SharedScheduler {
     scheduler: Mutex<Scheduler>,
     /// Read for every transaction, and therefore outside the lock.
     is_contended: AtomicBool,
-    /// Read for every request.
-    has_many_pins: AtomicBool,
     next_queue: AtomicU64,
     started: Instant,
 }
@@ -25,7 +23,6 @@ impl SharedScheduler {
         Self {
             scheduler: Mutex::default(),
             is_contended: AtomicBool::new(false),
-            has_many_pins: AtomicBool::new(false),
             next_queue: AtomicU64::new(0),
             started,
         }
@@ -36,11 +33,6 @@ impl SharedScheduler {
         self.is_contended.load(Ordering::Relaxed)
     }
 
-    #[inline]
-    pub fn has_many_pins(&self) -> bool {
-        self.has_many_pins.load(Ordering::Relaxed)
-    }
-
     pub fn read<T>(&self, action: impl FnOnce(&Scheduler) -> T) -> T {
         action(&self.scheduler.lock())
     }
@@ -49,7 +41,6 @@ impl SharedScheduler {
         let mut scheduler = self.scheduler.lock();
         let result = action(&mut scheduler);
         self.is_contended.store(scheduler.is_contended(), Ordering::Relaxed);
-        self.has_many_pins.store(scheduler.has_many_pins(), Ordering::Relaxed);
         result
     }
 

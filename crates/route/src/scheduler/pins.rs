@@ -31,7 +31,6 @@ impl Scheduler {
         self.next_pin += 1;
         for index in limits.0 {
             self.limits[index].pins.insert(id, now);
-            self.update_crowding(index);
         }
         id
     }
@@ -46,14 +45,7 @@ impl Scheduler {
     pub fn unpin(&mut self, limits: Limits, id: PinId) {
         for index in limits.0 {
             self.limits[index].pins.remove(&id);
-            self.update_crowding(index);
         }
-    }
-
-    /// Whether clients must ask before they pin a connection. Until then, it suffices to count their pins.
-    #[must_use]
-    pub fn has_many_pins(&self) -> bool {
-        !self.crowded.is_empty()
     }
 
     /// Decides on the request `id` of a client whose pool has `size` connections.
@@ -69,16 +61,6 @@ impl Scheduler {
             }
         }
         verdict
-    }
-
-    pub(super) fn update_crowding(&mut self, index: usize) {
-        let limit = &self.limits[index];
-        let mut maximums = limit.configured.into_iter().chain(limit.observed.map(|seen| seen.allowed));
-        if !limit.pins.is_empty() && maximums.any(|max| limit.pins.len() >= max / 2) {
-            self.crowded.insert(index);
-        } else {
-            self.crowded.remove(&index);
-        }
     }
 }
 

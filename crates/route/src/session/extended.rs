@@ -83,7 +83,6 @@ impl Session {
         }
     }
 
-    #[cold]
     fn binds_pin(&mut self, message: &Message<'_>, names: BindNames<'_>) -> bool {
         let Some(statement) = self.statements.get(names.statement).cloned() else { return false };
         let parameters = sql::Parameters::new(&message.beginning()[names.bytes..]);

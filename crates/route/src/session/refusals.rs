@@ -88,7 +88,7 @@ impl Session {
         Some(error.to_bytes())
     }
 
-    #[cold]
+    #[inline]
     fn would_pin(&mut self, text: &[u8], traits: &StatementTraits, parameters: Parameters<'_>) -> bool {
         if self.is_pinning() || self.options.mode == PoolingMode::Session {
             return false;

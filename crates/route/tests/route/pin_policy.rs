@@ -1,4 +1,4 @@
-//! What a session does with a statement that would pin its client, when pins are scarce.
+//! What a session does with a statement that would pin its client.
 
 use route::session::{ClientStep, PinPolicy, PoolingMode};
 use route::{SendPlans, SessionOptions, StatementCache};

@@ -281,9 +281,7 @@ fn requests_for_a_pin_wait_in_order_until_earlier_pins_end_or_last() {
     let limits = scheduler.limits("worker", "shop", "server");
     let start = Time::default();
     scheduler.observe(limits, Scope::User, Some(Usage { used: 0, limit: 10 }), start);
-    assert!(!scheduler.has_many_pins());
     let ids: Vec<_> = (0..10).map(|_| scheduler.pin(limits, start)).collect();
-    assert!(scheduler.has_many_pins());
     let last_three =
         |scheduler: &Scheduler, now| [7, 8, 9].map(|n| scheduler.decide_on_pin(limits, ids[n], 10, now));
     assert_eq!(last_three(&scheduler, start), [PinVerdict::Granted, PinVerdict::Wait, PinVerdict::Wait]);
@@ -292,8 +290,8 @@ fn requests_for_a_pin_wait_in_order_until_earlier_pins_end_or_last() {
     assert_eq!(last_three(&scheduler, Time(BRIEF_PIN))[2], PinVerdict::Refused);
     scheduler.renew_pin(limits, ids[8], Time(BRIEF_PIN));
     assert_eq!(last_three(&scheduler, Time(BRIEF_PIN))[2], PinVerdict::Wait);
-    ids.iter().for_each(|id| scheduler.unpin(limits, *id));
-    assert!(!scheduler.has_many_pins());
+    ids[..9].iter().for_each(|id| scheduler.unpin(limits, *id));
+    assert_eq!(last_three(&scheduler, Time(BRIEF_PIN))[2], PinVerdict::Granted);
 }
 
 #[test]
