@@ -263,7 +263,7 @@ class FloorStage:
             return True
         dump = subprocess.run(["pg_waldump", "-p", f"{name}/pg_wal", "-t", timeline, "-s", fork, "-n", "1"],
                               cwd=self.dir, env=self._environment(), capture_output=True, timeout=LIMIT_SECONDS,
-                              start_new_session=True)
+                              start_new_session=True, check=False)
         return b"could not find a valid record after" not in dump.stderr
 
     def start_node(self, name: str) -> None:

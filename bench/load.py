@@ -22,7 +22,7 @@ def pgbench(dsn: str, *options: str) -> tuple[list[str], dict[str, str]]:
 
 def initialize(dsn: str, scale: int) -> None:
     command, environment = pgbench(make_dsn(dsn, tcp_user_timeout=0), "-i", "-q", "-s", str(scale))
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=LIMIT_SECONDS)
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=LIMIT_SECONDS, check=False)
     if done.returncode:
         raise RuntimeError(f"pgbench -i failed: {done.stderr[-300:]}")
 

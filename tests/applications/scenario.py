@@ -120,7 +120,7 @@ class Workload:
 def wait_for_progress(workloads: list[Workload]) -> None:
     targets = {workload: len(workload.acknowledged) + WRITES for workload in workloads}
     for workload, target in targets.items():
-        wait_until(f"writes of {workload.name}", lambda: len(workload.acknowledged) >= target)
+        wait_until(f"writes of {workload.name}", lambda: len(workload.acknowledged) >= target)  # noqa: B023
 
 
 @contextlib.contextmanager

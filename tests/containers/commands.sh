@@ -30,7 +30,7 @@ replace_volume() {
 
 kubectl() {
   case $* in
-    "create secret generic "*" --from-file "*) cp -r "$6" "$STAGE/secret-$4" ;;
+    "create secret generic "*" --from-file "*) cp -R "$6" "$STAGE/secret-$4" ;;
     "exec "*" -- "*) podman exec "$2" "${@:4}" ;;
     *) echo "no stand-in for kubectl $*" >&2 && return 1 ;;
   esac

@@ -68,7 +68,7 @@ def restore(release: Release) -> None:
         release.kubectl("delete", "pvc", *(f"data-{name}" for name in release.member_names()))
         release.upgrade({"restore": source, "backup": {"repository": release.namespace.create_repository("restored")}})
         for address in release.addresses("proxies"):
-            wait_until(f"the proxy at {address} serves the restored cluster", lambda: serves(release, address))
+            wait_until(f"the proxy at {address} serves the restored cluster", lambda: serves(release, address))  # noqa: B023
         release.wait_until_healthy()
         with release.writer.load(MIXED_SESSIONS):
             release.wait_until_backed_up()

@@ -74,7 +74,7 @@ def delete_namespaces() -> None:
         kubectl = ["kubectl", "--namespace", name]
         run(*kubectl, "delete", "statefulsets,deployments,replicasets,jobs", "--all", "--cascade=orphan")
         run(*kubectl, "delete", "pods", "--all", "--now", "--wait=false")
-        wait_until("the pods are gone", lambda: not run(*kubectl, "get", "pods", "--output=name"))
+        wait_until("the pods are gone", lambda: not run(*kubectl, "get", "pods", "--output=name"))  # noqa: B023
     run("kubectl", "delete", "namespaces,pv", "-l", LABEL, "--wait=false")
     run("kubectl", "uncordon", "node1")
     if VOLUMES.exists():

@@ -149,7 +149,7 @@ class Release:
                 self.writer.insert(connection)
         has_last_row = f"select count(*) from rows where id = {max(self.writer.acknowledged)}"
         for address in self.addresses("members"):
-            wait_until(f"{address} has the last row", lambda: self.query(has_last_row, address, 5432))
+            wait_until(f"{address} has the last row", lambda: self.query(has_last_row, address, 5432))  # noqa: B023
             lost = self.writer.acknowledged - set(self.query("select array_agg(id) from rows", address, 5432))
             assert not lost, f"{address} lost acknowledged rows: {sorted(lost)}"
 

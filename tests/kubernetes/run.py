@@ -63,7 +63,7 @@ def passes(name: str, release: Release) -> bool:
             SCENARIOS[name](release)
             release.wait_until_healthy()
             release.check_rows()
-    except Exception:
+    except Exception:  # noqa: BLE001 (reported as a failed scenario)
         print(f"FAILED  {name}\n{traceback.format_exc()}{release.namespace.describe()}", file=sys.stderr)
         return False
     return True

@@ -1,5 +1,6 @@
 """The routers of the table, with their clients, and what must hold for each."""
 
+import itertools
 import sys
 import time
 from dataclasses import dataclass
@@ -89,5 +90,5 @@ class Clients:
         waits = []
         for router in self.routers:
             times = [since, *(at for at, _ in router.outcomes("commit", since))]
-            waits.append(f"{router.name} {max(b - a for a, b in zip(times, times[1:])):.1f} s")
+            waits.append(f"{router.name} {max(b - a for a, b in itertools.pairwise(times)):.1f} s")
         return ", ".join(waits)

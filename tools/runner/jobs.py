@@ -51,7 +51,7 @@ class Running:
     def __init__(self, job: Job) -> None:
         self.job = job
         self.began = time.monotonic()
-        self.output = tempfile.TemporaryFile()
+        self.output = tempfile.TemporaryFile()  # noqa: SIM115 (open until the job ends)
         self.cgroup = make_cgroup()
         self.process = subprocess.Popen(
             job.command,
@@ -60,7 +60,7 @@ class Running:
             stdout=self.output,
             stderr=self.output,
             start_new_session=True,
-            preexec_fn=self.prepare_child,
+            preexec_fn=self.prepare_child,  # noqa: PLW1509 (the runner has one thread)
         )
 
     def prepare_child(self) -> None:
