@@ -24,7 +24,7 @@ jobs:
     timeout-minutes: 150
     # The tests expect Debian 12, and need root for namespaces, mounts, loop devices and cgroups.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --cgroupns=host --shm-size=10g
     steps:
       - uses: actions/checkout@v5
@@ -63,7 +63,7 @@ jobs:
   advisories:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v5
         with:

@@ -38,7 +38,7 @@ jobs:
     timeout-minutes: 180
     # The installation guides run in namespaces, as the tests in ci.yml do.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --cgroupns=host --shm-size=10g
     steps:
       - uses: actions/checkout@v5

@@ -3,7 +3,6 @@
 //! Each release is built from this repository's history, once, as `COMMIT/tanist` in the directory
 //! `TANIST_E2E_RELEASED`, or else in `target/released`.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -236,8 +235,9 @@ fn find_or_build(release: &Release) -> Option<PathBuf> {
     let archive = source.with_extension("tar");
     fs::create_dir_all(&source).unwrap();
     run(git().args(["archive", commit, "--output"]).arg(&archive));
-    run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&source));
-    build(release, &source, &target);
+    // With old modification times, Cargo would reuse the crates of the release that it built before.
+    run(Command::new("tar").args(["--touch", "-xf"]).arg(&archive).current_dir(&source));
+    build(release, &source, &target.join("released/build"));
     // Other checkouts may share the directory, and must not find a partial file.
     let partial = dir.join(format!("tanist.{}", std::process::id()));
     fs::create_dir_all(&dir).unwrap();
@@ -247,74 +247,18 @@ fn find_or_build(release: &Release) -> Option<PathBuf> {
     Some(program)
 }
 
-/// Builds the workspace in `source` into its own `target`, with the dependencies already compiled in `shared`.
+/// Builds the workspace in `source` into its own `target`. The releases share their dependencies in `shared`.
 fn build(release: &Release, source: &Path, shared: &Path) {
-    request_current_features(source);
     let mut cargo = Command::new(env!("CARGO"));
-    cargo
-        .args(["build", "--quiet", "--bin", "tanist", "--package", release.package, "--package", "xtask"])
-        .current_dir(source);
+    cargo.args(["build", "--locked", "--quiet", "--bin", "tanist", "--package", release.package]);
     cargo.args(["--config", concat!(env!("CARGO_MANIFEST_DIR"), "/../../.cargo/test-build.toml")]);
     for setting in ["debug=false", "package.redb.opt-level=1", "package.redb.debug-assertions=false"] {
         cargo.arg("--config").arg(format!("profile.dev.{setting}"));
     }
     cargo.env("CARGO_TARGET_DIR", source.join("target")).env("CARGO_BUILD_BUILD_DIR", shared);
-    // Cargo names artifacts by package, relative path and profile, so the old crates would overwrite the
-    // current ones. A unique profile gives them different names.
-    let units =
-        format!("codegen-units={}", 17 + RELEASES.iter().position(|r| r.commit == release.commit).unwrap());
-    for entry in fs::read_dir(source.join("crates")).unwrap() {
-        let directory = entry.unwrap().file_name().into_string().unwrap();
-        let package = if directory == "cli" { release.package } else { &directory };
-        for setting in [units.as_str(), "incremental=false"] {
-            cargo.arg("--config").arg(format!("profile.dev.package.{package}.{setting}"));
-        }
-    }
-    // Unset Cargo's test variables, which would make build scripts rerun here and in the next build.
-    for (name, _) in std::env::vars_os() {
-        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
-            cargo.env_remove(name);
-        }
-    }
-    run(&mut cargo);
-}
-
-/// Cargo reuses a compiled dependency only if its features are the same. This makes the release's `xtask`, which is
-/// not built, request the features that the current tests use. The locked versions do not change.
-fn request_current_features(source: &Path) {
-    let lock = fs::read_to_string(source.join("Cargo.lock")).unwrap();
-    let mut manifest = fs::read_to_string(source.join("xtask/Cargo.toml")).unwrap();
-    for (table, edges, prefix) in
-        [("dependencies", "normal,dev,no-proc-macro", ""), ("build-dependencies", "all", "syn v")]
-    {
-        let mut tree = Command::new(env!("CARGO"));
-        tree.args([
-            "tree",
-            "--locked",
-            "--workspace",
-            "--features=tanist/aws",
-            "--prefix=none",
-            "--format={p} {f}",
-            "--edges",
-            edges,
-        ]);
-        let tree = String::from_utf8(tree.output().unwrap().stdout).unwrap();
-        manifest += &format!("\n[target.'cfg(all())'.{table}]\n");
-        // Parentheses mark the project's own crates and repeated entries.
-        let lines: BTreeSet<_> =
-            tree.lines().filter(|line| line.starts_with(prefix) && !line.contains('(')).collect();
-        for (number, line) in lines.into_iter().enumerate() {
-            let [name, version, features] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
-            let (version, features) = (&version[1..], features.split_terminator(',').collect::<Vec<_>>());
-            // The first release does not compile with the current features of crossterm.
-            if name != "crossterm" && lock.contains(&format!("name = {name:?}\nversion = {version:?}")) {
-                manifest += &format!(
-                    "{table}{number} = {{ package = {name:?}, version = {version:?}, default-features = false, features = {features:?} }}\n"
-                );
-            }
-        }
-    }
-    fs::write(source.join("xtask/Cargo.toml"), manifest).unwrap();
+    // A release denies some lints, and a later compiler finds more of them.
+    cargo.env("RUSTFLAGS", "--cap-lints=allow").env("CARGO_INCREMENTAL", "0");
+    run(cargo.current_dir(source));
 }
 
 fn run(command: &mut Command) {

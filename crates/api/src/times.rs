@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jiff::fmt::temporal::{DateTimeParser, Pieces};
 use jiff::tz::Disambiguation;
-use jiff::{Span, SpanRelativeTo, Timestamp, Zoned, civil};
+use jiff::{Span, SpanRelativeTo, Timestamp, ZonedDateTime, civil};
 
 const DURATION_FORMS: &str = "expected a duration such as 500ms, 90s, 10min, 1h30m or 2d";
 /// PostgreSQL's limit for a time zone offset.
@@ -64,8 +64,8 @@ pub fn millis(duration: Duration) -> u64 {
 
 fn timestamp(text: &str) -> Result<Timestamp, String> {
     if text.ends_with(']') {
-        let zoned: Zoned = text.parse().map_err(|why| format!("{why}"))?;
-        let exact = DateTimeParser::new().disambiguation(Disambiguation::Reject).parse_zoned(text);
+        let zoned: ZonedDateTime = text.parse().map_err(|why| format!("{why}"))?;
+        let exact = DateTimeParser::new().disambiguation(Disambiguation::Reject).parse_zoned_datetime(text);
         let skipped = |_| "that time is skipped or repeated by a clock change; add its offset".to_string();
         return exact.map(|_| zoned.timestamp()).map_err(skipped);
     }

@@ -135,7 +135,7 @@ impl RaftStorage {
         for row in table.iter()? {
             let (index, bytes) = row?;
             if index.value() > log.snapshot.index {
-                log.entries.push(postcard::from_bytes(bytes.value())?);
+                log.entries.push(decode(bytes.value())?);
             }
         }
         Ok(log)
@@ -160,20 +160,20 @@ impl RaftStorage {
             let mut meta = write.open_table(META)?;
             let mut log = write.open_table(LOG)?;
             if let Some(snapshot) = batch.snapshot {
-                meta.insert("snapshot", postcard::to_allocvec(snapshot)?.as_slice())?;
+                meta.insert("snapshot", postcard::to_vec(snapshot)?.as_slice())?;
                 log.retain(|index, _| index > snapshot.index && !batch.discards_log)?;
             }
             if let Some(first) = batch.entries.first() {
                 log.retain_in(first.index.., |_, _| false)?;
             }
             for e in batch.entries {
-                log.insert(e.index, postcard::to_allocvec(e)?.as_slice())?;
+                log.insert(e.index, postcard::to_vec(e)?.as_slice())?;
             }
             if let Some(hard) = batch.hard {
-                meta.insert("hard", postcard::to_allocvec(hard)?.as_slice())?;
+                meta.insert("hard", postcard::to_vec(hard)?.as_slice())?;
             }
             if let Some(voters) = batch.voters {
-                meta.insert("voters", postcard::to_allocvec(voters)?.as_slice())?;
+                meta.insert("voters", postcard::to_vec(voters)?.as_slice())?;
             }
         }
         Ok(write.commit()?)
@@ -181,14 +181,14 @@ impl RaftStorage {
 
     fn put(&self, key: &str, value: &impl Serialize) -> Result<(), Box<dyn Error>> {
         let write = self.db()?.begin_write()?;
-        write.open_table(META)?.insert(key, postcard::to_allocvec(value)?.as_slice())?;
+        write.open_table(META)?.insert(key, postcard::to_vec(value)?.as_slice())?;
         Ok(write.commit()?)
     }
 
     fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, Box<dyn Error>> {
         let read = self.db()?.begin_read()?;
         let Ok(table) = read.open_table(META) else { return Ok(None) };
-        Ok(table.get(key)?.map(|v| postcard::from_bytes(v.value())).transpose()?)
+        Ok(table.get(key)?.map(|v| decode(v.value())).transpose()?)
     }
 }
 
@@ -232,6 +232,10 @@ fn rewrite_database(path: &Path) -> Result<Database, Box<dyn Error>> {
     std::fs::rename(&copy, path)?;
     File::open(path.parent().ok_or("the path has no parent directory")?)?.sync_all()?;
     Ok(open_database(path)?)
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    postcard::from_bytes(bytes).map_err(|error| format!("a record is invalid ({error:?})"))
 }
 
 fn open_database(path: &Path) -> Result<Database, redb::DatabaseError> {

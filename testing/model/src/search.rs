@@ -67,8 +67,7 @@ struct Level {
 
 impl Level {
     fn push(&mut self, world: &World) {
-        let bytes = std::mem::take(&mut self.bytes);
-        self.bytes = postcard::to_extend(world, bytes).expect("a world can be written into memory");
+        postcard::to_extend(world, &mut self.bytes).expect("a world can be written into memory");
         self.count += 1;
     }
 }

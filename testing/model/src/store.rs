@@ -246,7 +246,7 @@ impl Store {
 
     fn number(&mut self, mut state: ClusterState) -> u32 {
         clear(&mut state);
-        let bytes = postcard::to_allocvec(&state).expect("a state can be written into memory");
+        let bytes = postcard::to_vec(&state).expect("a state can be written into memory");
         if let Some(known) = self.numbers.get(&bytes) {
             return *known;
         }
@@ -384,7 +384,7 @@ impl Store {
             member: member(of),
             promise: Term(report.promise.into()),
             resigned: Term(report.resigned.into()),
-            position: Some(position).filter(|_| report.log.len() > 0),
+            position: (report.log.len() > 0).then_some(position),
             lineage: self.lineage(s, report.log),
             time_fenced: false,
         }

@@ -228,7 +228,7 @@ async fn require_reachable(
     }
     // Skip the PostgreSQL address of a server that is being adopted, because it might still listen only on
     // loopback.
-    let postgres = Some(&asked.addresses.postgres).filter(|_| asked.sysid == 0 || asked.renews);
+    let postgres = (asked.sysid == 0 || asked.renews).then_some(&asked.addresses.postgres);
     for address in [peers].into_iter().chain(postgres).filter(|a| !a.is_empty()) {
         test_connection(&config.name, address).await?;
     }

@@ -45,7 +45,7 @@ impl JoinToken {
     /// Encodes the token, including its secret.
     #[must_use]
     pub fn reveal(&self) -> String {
-        let mut bytes = postcard::to_allocvec(self).unwrap_or_default();
+        let mut bytes = postcard::to_vec(self).unwrap_or_default();
         // The checksum distinguishes a truncated token from a wrong one.
         bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
         format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))

@@ -51,7 +51,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     }
     globals.confirm(&format!("All clients of {filter} will be disconnected"))?;
     let list = client.call(endpoints::disconnect_clients(&filter)).await?;
-    output::finish(globals.json, &list, &describe(&list, "Disconnected"))?;
+    output::print_result(globals.json, &list, &describe(&list, "Disconnected"))?;
     if !list.unreachable.is_empty() {
         let places = list.unreachable.iter().map(|host| format!("{} {}", host.kind, host.name)).join(", ");
         bail!(

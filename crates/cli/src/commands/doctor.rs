@@ -61,7 +61,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     }
     let (diagnosis, status) = examined?;
     let members: Vec<&str> = status.members.iter().map(|member| member.name.as_str()).collect();
-    output::finish(globals.json, &diagnosis, &report::render(&diagnosis, &members))?;
+    output::print_result(globals.json, &diagnosis, &report::render(&diagnosis, &members))?;
     Ok(if diagnosis.hurts { ExitCode::from(EXIT_RISK) } else { ExitCode::SUCCESS })
 }
 

@@ -28,6 +28,6 @@ pub async fn run(_: &Args, globals: &Globals) -> Result<ExitCode> {
     }
     let successes = sent.iter().map(|name| format!("{name}: sent a test notification"));
     let text = successes.chain(failed.iter().map(|(name, why)| format!("{name}: {why}"))).join("\n");
-    output::finish(globals.json, &serde_json::json!({ "sent": sent, "failed": failed }), &text)?;
+    output::print_result(globals.json, &serde_json::json!({ "sent": sent, "failed": failed }), &text)?;
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -61,7 +61,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     if waits {
         verification = follow(verification, globals).await?;
     }
-    output::finish(globals.json, &verification, &render(&verification))?;
+    output::print_result(globals.json, &verification, &render(&verification))?;
     if !args.no_wait && verification.members.iter().any(|member| !member.damage.is_empty()) {
         return Ok(ExitCode::from(EXIT_DAMAGE));
     }

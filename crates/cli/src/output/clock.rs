@@ -33,7 +33,7 @@ impl Clock {
 
     fn print(&self, at_ms: u64, form: &str) -> String {
         let at = i64::try_from(at_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-        at.map_or("?".to_string(), |at| at.to_zoned(self.zone.clone()).strftime(form).to_string())
+        at.map_or("?".to_string(), |at| at.to_zoned_datetime(self.zone.clone()).strftime(form).to_string())
     }
 
     /// Formats as `14:03:22`, with the date if the time is at least a day ago.

@@ -39,8 +39,14 @@ pub async fn stdout_closed() {
 }
 
 /// Prints the result of a command: `document` with `--json`, otherwise `text`.
-pub fn finish(json: bool, document: &impl Serialize, text: &str) -> Result<ExitCode> {
+pub fn print_result(json: bool, document: &impl Serialize, text: &str) -> Result<()> {
     print(&if json { serde_json::to_string(document)? } else { text.to_string() });
+    Ok(())
+}
+
+/// Prints the result of a command that has succeeded.
+pub fn finish(json: bool, document: &impl Serialize, text: &str) -> Result<ExitCode> {
+    print_result(json, document, text)?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -180,7 +180,7 @@ pub fn problem(s: &Status, p: &Problem) -> (Option<String>, String) {
     // A member name at the start is not capitalized.
     let named = s.members.iter().any(|m| m.name == first);
     let what = if named { format!("{}.", p.what) } else { sentence(&p.what) };
-    (Some(what).filter(|_| p.code != HEADLINE_CODE), format!("{} ({})", sentence(&p.advice), p.code))
+    ((p.code != HEADLINE_CODE).then_some(what), format!("{} ({})", sentence(&p.advice), p.code))
 }
 
 #[cfg(test)]

@@ -53,7 +53,7 @@ impl Pool {
                 let one_less = |left: usize| left.checked_sub(1);
                 self.share
                     .trial_reservations
-                    .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less)
+                    .try_update(Ordering::Relaxed, Ordering::Relaxed, one_less)
                     .is_ok()
             }
         }

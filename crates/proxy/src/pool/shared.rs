@@ -175,7 +175,7 @@ impl SharedPool {
     #[must_use]
     pub fn take(self: &Arc<Self>, slots: usize) -> Option<PoolPermit> {
         let more = |taken| (taken < slots).then_some(taken + 1);
-        self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
+        self.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
         Some(PoolPermit { share: self.clone(), generation: self.access.generation(), grant: None })
     }
 

@@ -43,7 +43,7 @@ impl HeldBytes {
     #[must_use]
     pub fn take(global: &Arc<GlobalPools>, bytes: usize, bytes_max: usize) -> Option<Self> {
         let more = |held: usize| held.checked_add(bytes).filter(|all| *all <= bytes_max);
-        global.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
+        global.held.try_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
         Some(Self(global.clone(), bytes))
     }
 

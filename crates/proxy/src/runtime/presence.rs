@@ -23,8 +23,8 @@ use crate::topology::routing::RouteRequest;
 /// The interval between checks of whether clients must wait for a primary.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A report is sent at least once in this many checks.
-const CHECKS_PER_REPORT: u32 = 5;
-const CHECKS_PER_FILE_READ: u32 = 50;
+const CHECKS_PER_REPORT: u64 = 5;
+const CHECKS_PER_FILE_READ: u64 = 50;
 /// The maximum number of groups of pinned clients in a report, which keeps it well below the 4 kB that agents
 /// accept.
 const GROUPS_MAX: usize = 6;
@@ -43,7 +43,7 @@ pub async fn report_status(reactor: Rc<Reactor>) {
     let started_ms = Some(api::times::now_ms());
     let mut held = false;
     let mut expiries = Vec::new();
-    for look in 0u32.. {
+    for look in 0..=u64::MAX {
         looks.tick().await;
         if look % CHECKS_PER_FILE_READ == 0 {
             expiries = read_expiries(&reactor.config);

@@ -550,7 +550,7 @@ fn propose(machine: &mut RaftMachine, entry: &[u8]) -> Option<u64> {
 }
 
 fn write_message(message: &Message) -> Option<Vec<u8>> {
-    postcard::to_extend(&(message, &message.held), vec![FORMAT]).ok()
+    postcard::to_vec(&(FORMAT, message, &message.held)).ok()
 }
 
 fn read_message(body: &[u8]) -> Option<Message> {
@@ -572,6 +572,6 @@ mod tests {
         let written = write_message(&new).unwrap();
         assert_eq!(read_message(&written), Some(new));
         assert_eq!(postcard::from_bytes::<Message>(&written[1..]).unwrap(), old);
-        assert_eq!(read_message(&postcard::to_extend(&old, vec![FORMAT]).unwrap()), Some(old));
+        assert_eq!(read_message(&[vec![FORMAT], postcard::to_vec(&old).unwrap()].concat()), Some(old));
     }
 }

@@ -58,9 +58,9 @@ impl Server {
     }
 
     fn segments(&self) -> impl DoubleEndedIterator<Item = ((Timeline, u64), &[Commit])> {
-        self.wal.chunks_exact(SEGMENT as usize).map(|records| {
+        self.wal.as_chunks::<{ SEGMENT as usize }>().0.iter().map(|records| {
             let last = records[records.len() - 1];
-            ((last.timeline, last.lsn.0 / SEGMENT), records)
+            ((last.timeline, last.lsn.0 / SEGMENT), records.as_slice())
         })
     }
 

@@ -56,6 +56,6 @@ fn withdraw(s: &mut ClusterState, c: &Command, epoch: &Epoch) -> Result<()> {
     begin(s, c, s.leadership.term.next(), &Trigger::Stuck { phase, waited_ms })?;
     // `pg_upgrade` has added WAL to the source, which would have to be rewound if a partner were elected. While
     // failover is paused, however, only the member that was elected last can be elected again.
-    s.leadership.preferred = Some(epoch.plan.source.node.clone()).filter(|_| !s.leadership.paused);
+    s.leadership.preferred = if s.leadership.paused { None } else { Some(epoch.plan.source.node.clone()) };
     Ok(())
 }
