@@ -33,7 +33,8 @@ static CLUSTERS: Semaphore = Semaphore::const_new(2);
 /// features.
 pub fn binary() -> PathBuf {
     let test = std::env::current_exe().unwrap();
-    let profile = test.parent().and_then(Path::parent).unwrap().to_path_buf();
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap().canonicalize().unwrap();
+    let profile = test.ancestors().find(|dir| dir.parent() == Some(&target)).unwrap();
     if std::env::var_os("TANIST_E2E_BUILT").is_none() {
         let built = Command::new(env!("CARGO"))
             .args(["build", "--quiet", "--locked", "--package", "tanist"])

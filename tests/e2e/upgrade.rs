@@ -256,6 +256,8 @@ fn build(release: &Release, source: &Path, shared: &Path) {
         cargo.arg("--config").arg(format!("profile.dev.{setting}"));
     }
     cargo.env("CARGO_TARGET_DIR", source.join("target")).env("CARGO_BUILD_BUILD_DIR", shared);
+    // Through rustup, a dependency's own rust-toolchain file would choose the compiler.
+    cargo.env("RUSTC", Path::new(env!("CARGO")).with_file_name("rustc"));
     // A release denies some lints, and a later compiler finds more of them.
     cargo.env("RUSTFLAGS", "--cap-lints=allow").env("CARGO_INCREMENTAL", "0");
     run(cargo.current_dir(source));
