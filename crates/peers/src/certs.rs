@@ -33,6 +33,11 @@ const CERTIFICATE_VALIDITY: Duration = DAY.saturating_mul(365);
 /// Certificates are backdated, because another host's clock may be behind.
 const BACKDATE: Duration = DAY;
 
+/// Generates an ECDSA key on P-256. The library's default, P-384, would make every handshake slower.
+pub(crate) fn generate_key() -> Result<KeyPair, PeersError> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(material_error)
+}
+
 /// A certificate authority: its certificate and key, both PEM.
 #[derive(Clone)]
 pub struct CertificateAuthority {
@@ -58,7 +63,7 @@ fn set_validity(params: &mut CertificateParams, validity: Duration) {
 
 /// Generates a private key and a signing request, both in PEM. The key never leaves this host.
 pub fn request(node: &NodeId) -> Result<(String, String), PeersError> {
-    let key = KeyPair::generate().map_err(material_error)?;
+    let key = generate_key()?;
     let mut params = CertificateParams::new(Vec::<String>::new()).map_err(material_error)?;
     params.distinguished_name.push(DnType::CommonName, node.to_string());
     let asked = params.serialize_request(&key).and_then(|r| r.pem()).map_err(material_error)?;
@@ -72,7 +77,7 @@ impl CertificateAuthority {
     }
 
     pub fn create(cluster: &str) -> Result<Self, PeersError> {
-        let key = KeyPair::generate().map_err(material_error)?;
+        let key = generate_key()?;
         let mut params = CertificateParams::new(Vec::<String>::new()).map_err(material_error)?;
         // Each CA needs a unique name, because certificates identify their issuer by name.
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
@@ -98,7 +103,7 @@ impl CertificateAuthority {
 
     /// Issues a member's certificate that is also valid for the server names in `hosts`.
     pub fn issue(&self, node: &NodeId, hosts: &[String]) -> Result<IssuedCertificate, PeersError> {
-        let key = KeyPair::generate().map_err(material_error)?;
+        let key = generate_key()?;
         let certificate =
             self.sign(node, node_names(node, hosts), both_uses(), &key, CERTIFICATE_VALIDITY)?;
         Ok(IssuedCertificate { certificate, key: key.serialize_pem() })
@@ -115,7 +120,7 @@ impl CertificateAuthority {
     /// proxy's files may be read-only. Renewal would be no safer, since a stolen key could renew too.
     pub fn issue_to_proxy(&self, proxy: &NodeId) -> Result<IssuedCertificate, PeersError> {
         let names = vec![format!("{proxy}{PROXY_SUFFIX}")];
-        let key = KeyPair::generate().map_err(material_error)?;
+        let key = generate_key()?;
         let certificate =
             self.sign(proxy, names, vec![ExtendedKeyUsagePurpose::ClientAuth], &key, CA_VALIDITY)?;
         Ok(IssuedCertificate { certificate, key: key.serialize_pem() })
@@ -138,7 +143,7 @@ impl CertificateAuthority {
 
     /// Issues a client certificate for PostgreSQL. It names neither a member nor a proxy, so no agent accepts it.
     pub(crate) fn issue_to_client(&self, common_name: &str) -> Result<IssuedCertificate, PeersError> {
-        let key = KeyPair::generate().map_err(material_error)?;
+        let key = generate_key()?;
         let certificate = self.sign(
             &common_name,
             Vec::new(),

@@ -50,7 +50,7 @@ pub async fn listen(addresses: &str) -> Result<(JoinSet<()>, mpsc::Receiver<Pend
 }
 
 fn server_config() -> Result<Arc<ServerConfig>, PeersError> {
-    let key = rcgen::KeyPair::generate().map_err(material_error)?;
+    let key = crate::certs::generate_key()?;
     let params = rcgen::CertificateParams::new(vec![COMMON_NAME.to_string()]).map_err(material_error)?;
     let certificate = params.self_signed(&key).map_err(material_error)?;
     let mut config =
