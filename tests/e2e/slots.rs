@@ -95,9 +95,8 @@ fn soak_slot_of_a_stopped_consumer_is_kept_or_reported_on_18() {
             cluster.next_term(term).await;
             if !is_crash {
                 let what = format!("the slot after a switchover, in round {round} of seed {}", random.seed);
-                wait_until(|| local_sql(&cluster, &first, exists) == "1", &what).await;
+                assert_eq!(local_sql(&cluster, &first, &format!("{exists} AND failover")), "1", "{what}");
             }
-            // The agent may still be restoring the slot from its duplicate.
             let has_slot = || local_sql(&cluster, &first, exists) == "1";
             let is_reported = |status: &api::Status| status.problems.iter().any(|one| one.code == "TAN1107");
             cluster.wait_until("the slot or the report", |status| has_slot() || is_reported(status)).await;
@@ -160,7 +159,23 @@ async fn check_delay_suspends_copying(cluster: &TestCluster, leader: &PlannedNod
     cluster.whole().await;
 }
 
-/// Takes a new slot through a delay, a switchover and a failover.
+/// A former primary has dropped its slot, and is promoted again before the synchronized copy has arrived.
+async fn check_immediate_failback(cluster: &TestCluster, first: &PlannedNode) {
+    // Synchronization reads this view on the primary.
+    local_sql(cluster, first, "REVOKE SELECT ON pg_replication_slots FROM PUBLIC");
+    cluster.hand_over().await;
+    let option = "SELECT failover FROM pg_replication_slots WHERE slot_name = 'cdc'";
+    let is_dropped = || try_local_sql(cluster, first, option).is_ok_and(|slots| slots.is_empty());
+    wait_until(is_dropped, "the former primary to drop its slot").await;
+    let term = cluster.term().await;
+    tanist(cluster, &["failover", "--to", first.name.as_str(), "--yes"]);
+    cluster.next_term(term).await;
+    assert_eq!(local_sql(cluster, first, option), "t");
+    local_sql(cluster, first, "GRANT SELECT ON pg_replication_slots TO PUBLIC");
+    cluster.whole().await;
+}
+
+/// Takes a new slot through a delay, a failback, a switchover and a failover.
 async fn check_synchronized_slot(cluster: &TestCluster) {
     let first = cluster.leader().await;
     let ask = |sql: &str| local_sql(cluster, &first, sql);
@@ -170,6 +185,8 @@ async fn check_synchronized_slot(cluster: &TestCluster) {
     let mut seen = BTreeSet::new();
     read_until_copied(cluster, &first, &mut seen).await;
     check_delay_suspends_copying(cluster, &first).await;
+    read_until_copied(cluster, &first, &mut seen).await;
+    check_immediate_failback(cluster, &first).await;
     // This slot has the name of its own duplicate, which therefore fails. That must not affect the first slot.
     ask(
         "SELECT pg_create_logical_replication_slot('tanist_leftover_1', 'test_decoding', false, false, true)",

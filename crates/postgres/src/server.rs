@@ -90,7 +90,7 @@ impl LocalServer {
             slot_copies.clone(),
         ));
         let follower = Arc::new(Follower::new(sources.clone(), lifecycle.clone()));
-        let promoter = Promoter::new(lifecycle.clone());
+        let promoter = Promoter::new(lifecycle.clone(), failover_slots.clone());
         let rebuilder = Rebuilder::new(sources.clone(), lifecycle.clone(), follower.clone());
         let parts = ProbedParts {
             failures: failures.clone(),

@@ -23,6 +23,7 @@ use crate::layout::TRIGGER_FILE;
 use crate::lifecycle::Lifecycle;
 use crate::lifecycle::start_stop::keep_only;
 use crate::programs::promotion::{PromotionMethod, offered, usual};
+use crate::replication::failover_slots::{FailoverSlots, SlotBackup};
 use crate::sql::{SqlConnection, read, text};
 
 /// A promotion is given up when neither replay nor the end of recovery has advanced for this long.
@@ -43,11 +44,12 @@ pub struct PromoteParams {
 pub struct Promoter {
     pg: Arc<Instance>,
     lifecycle: Arc<Lifecycle>,
+    failover_slots: Arc<FailoverSlots>,
 }
 
 impl Promoter {
-    pub(crate) fn new(lifecycle: Arc<Lifecycle>) -> Self {
-        Self { pg: lifecycle.pg.clone(), lifecycle }
+    pub(crate) fn new(lifecycle: Arc<Lifecycle>, failover_slots: Arc<FailoverSlots>) -> Self {
+        Self { pg: lifecycle.pg.clone(), lifecycle, failover_slots }
     }
 
     /// Replays all WAL, sets the synchronous standbys, calls `validate` with the next transaction ID, and
@@ -58,7 +60,8 @@ impl Promoter {
         F: FnOnce(u64) -> W,
         W: Future<Output = Result<()>>,
     {
-        let log = self.wal_to_promote(params.base).await?;
+        let mut dropped_slots = self.failover_slots.lock_dropped().await;
+        let log = self.wal_to_promote(params.base, &mut dropped_slots).await?;
         let sql = self.replay_everything(log.end).await?;
         if sql.is_none() {
             // Nothing has shown that replay can reach the end, and a promotion would give up the rest.
@@ -131,18 +134,32 @@ impl Promoter {
         });
     }
 
-    /// Returns the end of the WAL. First restarts a server that has the history file of a newer timeline but
-    /// no WAL from it, because recovery may already target that timeline and would be promoted from there.
-    async fn wal_to_promote(&self, base: Lsn) -> Result<WalPosition> {
+    /// Returns the end of the WAL. First restarts the server in two cases:
+    ///
+    /// - It has the history file of a newer timeline but no WAL from it, because recovery may already target that
+    ///   timeline and would be promoted from there.
+    /// - It has dropped logical slots whose synchronized copies have not arrived.
+    async fn wal_to_promote(&self, base: Lsn, dropped_slots: &mut Vec<SlotBackup>) -> Result<WalPosition> {
         let log = self.lifecycle.scanner.wal_end().await?;
         self.check_damage(base)?;
-        if !timelines::has_strays(&self.pg.site.dir.pgdata().join("pg_wal"), log.lineage.timeline)? {
+        if timelines::has_strays(&self.pg.site.dir.pgdata().join("pg_wal"), log.lineage.timeline)? {
+            tracing::warn!(timeline = %log.lineage.timeline, "restarting PostgreSQL to discard abandoned timelines");
+        } else if !dropped_slots.is_empty() {
+            tracing::warn!("restarting PostgreSQL to restore logical slots that were not synchronized yet");
+        } else {
             return Ok(log);
         }
-        tracing::warn!(timeline = %log.lineage.timeline, "restarting PostgreSQL to discard abandoned timelines");
         self.lifecycle.kill_tree().await?;
-        let (pgdata, owner) = (self.pg.site.dir.pgdata(), self.pg.site.run_as);
-        self.lifecycle.change_data_dir(move || keep_only(&pgdata, &log.lineage, owner)).await?;
+        let (pg, slots) = (self.pg.clone(), std::mem::take(dropped_slots));
+        let change = move || {
+            for slot in slots {
+                if let Err(why) = slot.restore(&pg) {
+                    tracing::warn!(%why, "could not restore a logical slot; promoting without it");
+                }
+            }
+            keep_only(&pg.site.dir.pgdata(), &log.lineage, pg.site.run_as)
+        };
+        self.lifecycle.change_data_dir(change).await?;
         self.lifecycle.start_without_upstream().await?;
         self.lifecycle.scanner.wal_end().await
     }

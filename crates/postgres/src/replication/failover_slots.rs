@@ -12,12 +12,14 @@ use std::time::{Duration, Instant};
 
 use os::durable;
 use os::sync::Mutex;
+use tokio::sync::MutexGuard;
 use tokio::time::sleep;
 
 use crate::error::{Error, Result};
 use crate::instance::Instance;
-use crate::layout::ABANDONED_SLOT;
+use crate::layout::{ABANDONED_SLOT, remove_tree};
 use crate::quote::literal;
+use crate::replication::slot_files;
 use crate::settings::ConfigManager;
 use crate::sql::SqlConnection;
 
@@ -43,11 +45,14 @@ pub struct FailoverSlots {
     on_demand: Mutex<Option<bool>>,
     /// The primary's logical slots that have not been synchronized to this standby yet.
     unsynced: Mutex<Vec<String>>,
+    /// See `lock_dropped`.
+    dropped: tokio::sync::Mutex<Vec<SlotBackup>>,
 }
 
 impl FailoverSlots {
     pub(crate) fn new(pg: Arc<Instance>, settings: Arc<ConfigManager>) -> Self {
-        Self { pg, settings, on_demand: Mutex::default(), unsynced: Mutex::default() }
+        let (on_demand, unsynced, dropped) = Default::default();
+        Self { pg, settings, on_demand, unsynced, dropped }
     }
 
     /// Whether the WAL that this standby has replayed supports logical decoding. Needs PostgreSQL 19.
@@ -119,17 +124,15 @@ impl FailoverSlots {
     /// temporary duplicate retains them meanwhile, or the slot of a stopped consumer would never return.
     async fn replace_with_copies(&self, slots: &[&String]) -> Result<()> {
         let sql = SqlConnection::connect(&self.pg.site.dir, self.pg.port()).await?;
-        let mut duplicates = Vec::new();
         let mut outcome = Ok(());
         for (number, slot) in slots.iter().enumerate() {
             tracing::info!(
                 slot,
                 "dropping a logical slot of this former primary so that it can be synchronized"
             );
-            let mut duplicate = None;
             if self.pg.config().may_copy_slots() {
-                match self.duplicate(&sql, slot, format!("tanist_leftover_{number}")).await {
-                    Ok(made) => duplicate = Some(made),
+                match self.back_up(&sql, slot, &format!("tanist_leftover_{number}")).await {
+                    Ok(backup) => self.dropped.lock().await.push(backup),
                     // The next round tries again.
                     Err(why) if is_passing(&why) => {
                         outcome = Err(why);
@@ -142,53 +145,58 @@ impl FailoverSlots {
             }
             let name = literal(slot);
             let drop_it = format!("SELECT pg_drop_replication_slot({name}) WHERE pg_is_in_recovery()");
-            match sql.rows("drop a replication slot", &drop_it).await {
-                Ok(_) => duplicates.extend(duplicate),
-                Err(why) => outcome = Err(why),
+            if let Err(why) = sql.rows("drop a replication slot", &drop_it).await {
+                self.dropped.lock().await.retain(|backup| backup.name != **slot);
+                outcome = Err(why);
             }
         }
         let began = Instant::now();
-        while !duplicates.is_empty() && began.elapsed() < REPLACEMENT_LIMIT {
-            // A failure must not end the wait, because the duplicates are all that is left of the slots.
-            if let Err(why) = self.advance(&mut duplicates).await {
+        while !self.dropped.lock().await.is_empty() && began.elapsed() < REPLACEMENT_LIMIT {
+            // A failure must not end the wait, because the backups are all that is left of the slots.
+            if let Err(why) = self.advance().await {
                 tracing::debug!(%why, "could not check the copies of logical slots");
             }
             sleep(REPLACEMENT_POLL_INTERVAL).await;
         }
+        self.dropped.lock().await.clear();
         outcome
     }
 
-    /// Synchronizes the slots, and removes the duplicates that are no longer needed.
-    async fn advance(&self, duplicates: &mut Vec<Duplicate>) -> Result<()> {
-        duplicates.retain(|duplicate| !duplicate.session.is_closed());
+    /// Synchronizes the slots, and discards the backups that are no longer needed.
+    async fn advance(&self) -> Result<()> {
         // This fails while the slot sync worker runs, which then does the work. It has its own connection, because
         // it hangs if the primary is lost.
         let _ =
             self.pg.sql().await?.rows("synchronize its slots", "SELECT pg_sync_replication_slots()").await;
         let sql = self.pg.sql().await?;
         let copies = sql.column("list its logical slots", COPIES).await?;
+        let is_standby = sql.value("report its recovery status", "SELECT pg_is_in_recovery()").await? == "t";
+        let mut dropped = self.lock_dropped().await;
         // The other copies may need the room.
-        duplicates.retain(|duplicate| !copies.contains(&duplicate.original));
-        if sql.value("report its recovery status", "SELECT pg_is_in_recovery()").await? == "f" {
-            for duplicate in duplicates.drain(..) {
-                if let Err(why) = duplicate.restore().await {
-                    tracing::warn!(slot = duplicate.original, %why, "could not restore a logical slot");
-                }
-            }
-        }
-        *self.unsynced.lock() = duplicates.iter().map(|duplicate| duplicate.original.clone()).collect();
+        dropped.retain(|backup| is_standby && !copies.contains(&backup.name));
+        *self.unsynced.lock() = dropped.iter().map(|backup| backup.name.clone()).collect();
         Ok(())
     }
 
-    async fn duplicate(&self, sql: &SqlConnection, slot: &str, name: String) -> Result<Duplicate> {
+    async fn back_up(&self, sql: &SqlConnection, slot: &str, duplicate: &str) -> Result<SlotBackup> {
         let original = literal(slot);
         let database = format!("SELECT database FROM pg_replication_slots WHERE slot_name = {original}");
         let database = sql.value("list its logical slots", &database).await?;
         // A copy belongs to the database of the session that makes it.
         let session = SqlConnection::connect_to(&self.pg.site.dir, self.pg.port(), &database).await?;
-        let copy = format!("SELECT pg_copy_logical_replication_slot({original}, '{name}', true)");
+        let copy = format!("SELECT pg_copy_logical_replication_slot({original}, '{duplicate}', true)");
         session.rows("copy a replication slot", &copy).await?;
-        Ok(Duplicate { original: slot.to_string(), name, session })
+        let state = slot_files::read_state(sql, slot).await?;
+        Ok(SlotBackup { name: slot.to_string(), state, session })
+    }
+
+    /// The slots that were dropped and have no synchronized copy yet. No further slot is backed up and dropped while
+    /// the guard is held, so a promotion must hold it until the server has left recovery.
+    pub(crate) async fn lock_dropped(&self) -> MutexGuard<'_, Vec<SlotBackup>> {
+        let mut dropped = self.dropped.lock().await;
+        // Without its duplicate, a slot may have lost catalog rows that it needs.
+        dropped.retain(|backup| !backup.session.is_closed());
+        dropped
     }
 
     /// Clears the list of unsynchronized logical slots. Call this if the server is a primary or does not
@@ -210,25 +218,22 @@ fn is_passing(error: &Error) -> bool {
     }
 }
 
-/// A temporary copy of a slot, which ends when this value is dropped. Each has its own session, because any error
-/// drops all the temporary slots of a session.
-struct Duplicate {
-    original: String,
+/// What is needed to bring back a dropped slot. The duplicate alone is not enough, because PostgreSQL copies neither
+/// `failover` nor `two_phase`.
+pub(crate) struct SlotBackup {
     name: String,
+    /// The contents of the slot's `state` file.
+    state: Vec<u8>,
+    /// Owns the temporary duplicate. Each has its own session, because any error drops all the temporary slots of a
+    /// session.
     session: SqlConnection,
 }
 
-impl Duplicate {
-    /// Brings back the slot on a server that was promoted before it had a copy. The slot loses the option `failover`.
-    async fn restore(&self) -> Result<()> {
-        let (name, original) = (&self.name, literal(&self.original));
-        let restore = format!(
-            "SELECT pg_copy_logical_replication_slot('{name}', {original}, false) \
-             WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = {original})"
-        );
-        if !self.session.rows("copy a replication slot", &restore).await?.is_empty() {
-            tracing::warn!(slot = self.original, "restored a logical slot; set its option failover again");
-        }
-        Ok(())
+impl SlotBackup {
+    /// Brings back the slot. The server must have been killed, because a clean shutdown could remove the slot's WAL.
+    pub(crate) fn restore(&self, pg: &Instance) -> Result<()> {
+        // An incomplete copy may have the name.
+        remove_tree(&pg.site.dir.slot(&self.name))?;
+        slot_files::install(pg, &self.name, &[(slot_files::STATE, &self.state)])
     }
 }

@@ -6,6 +6,7 @@ pub mod pacing;
 pub mod remote_wal;
 pub mod restartpoint;
 pub mod slot_copies;
+mod slot_files;
 pub mod slots;
 pub mod source;
 pub mod sync_standbys;

@@ -5,10 +5,8 @@
 //! subscriber's confirmed position. Slots that no primary had are left alone. Patroni's permanent slots use the
 //! same method; docs/handbook/logical-replication.md lists its limits.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use cluster::Lsn;
 use cluster::report::UNCOPIED_SLOT;
 use os::durable;
@@ -18,7 +16,8 @@ use tokio_postgres::SimpleQueryRow;
 
 use crate::error::{Error, Result};
 use crate::instance::Instance;
-use crate::layout::{ABANDONED_SLOT, SHARED_SLOT, remove_tree};
+use crate::layout::{ABANDONED_SLOT, SHARED_SLOT};
+use crate::replication::slot_files;
 use crate::settings::ConfigManager;
 use crate::sql::{SqlConnection, read, text};
 
@@ -116,9 +115,7 @@ impl SlotCopies {
             let [name, database, plugin] =
                 ["slot_name", "database", "plugin"].map(|c| text(row, c).unwrap_or_default().to_string());
             let directory = self.pg.site.dir.slot(&name);
-            let state = BASE64_STANDARD.decode(text(row, "state").unwrap_or_default().replace('\n', ""));
-            let state = state
-                .map_err(|e| Error::BadAnswer(format!("could not decode the state of slot {name}: {e}")))?;
+            let state = slot_files::decode_state(&name, text(row, "state").unwrap_or_default())?;
             durable::replace_if_changed(&directory.join(SHARED_SLOT), b"", self.pg.site.run_as)?;
             let confirmed = read(row, "confirmed_flush_lsn").unwrap_or(Lsn::ZERO);
             let is_recent = text(row, "recent") == Some("t");
@@ -239,7 +236,7 @@ impl SlotCopies {
         }
         self.pg.site.dir.shared_slots().try_for_each(|slot| {
             tracing::warn!(slot = %slot.display(), "dropping a logical slot because wal_level was lowered");
-            rename(slot.clone(), slot.with_extension("tmp"))
+            slot_files::remove(&slot)
         })
     }
 
@@ -249,32 +246,20 @@ impl SlotCopies {
         if !self.pg.config().may_copy_slots() {
             for slot in self.pg.site.dir.slots_with(ABANDONED_SLOT) {
                 tracing::info!(slot = %slot.display(), "dropping the copy of a logical slot on a delayed standby");
-                rename(slot.clone(), slot.with_extension("tmp"))?;
+                slot_files::remove(&slot)?;
             }
         }
         Ok(())
     }
 
     fn place(&self, slot: &LogicalSlot) -> Result<()> {
-        let (directory, owner) = (self.pg.site.dir.slot(&slot.name), self.pg.site.run_as);
-        let making = directory.with_extension("tmp");
-        remove_tree(&making)?;
-        durable::make_dir(&making, 0o700, owner)?;
-        durable::replace(&making.join("state"), &slot.state, owner)?;
-        durable::replace(&making.join(SHARED_SLOT), b"", owner)?;
-        rename(making, directory)
+        slot_files::install(&self.pg, &slot.name, &[(slot_files::STATE, &slot.state), (SHARED_SLOT, b"")])
     }
 
     /// The primary's logical slots whose copies can be installed at this standby's next restart.
     pub(crate) fn ready_to_place(&self) -> Vec<LogicalSlot> {
         self.uncopied.lock().values().flatten().cloned().collect()
     }
-}
-
-/// Installs or removes a slot atomically: PostgreSQL deletes `*.tmp` slot directories at startup.
-fn rename(from: PathBuf, to: PathBuf) -> Result<()> {
-    std::fs::rename(&from, &to).map_err(Error::file("rename", from))?;
-    Ok(to.parent().map_or(Ok(()), durable::sync_dir)?)
 }
 
 async fn oldest_wal(sql: &SqlConnection) -> Result<Lsn> {
