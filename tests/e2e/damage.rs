@@ -1,6 +1,7 @@
 //! Damaged data files are found and blamed on the right member, and never replace good ones.
 
 mod false_alarms;
+mod invalid_primary;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -2,6 +2,7 @@
 
 pub(crate) mod archive;
 pub(crate) mod background_warming;
+mod clone;
 pub(crate) mod context;
 mod cutover;
 pub(crate) mod executor;

@@ -210,6 +210,12 @@ impl Error {
         )
     }
 
+    /// Whether a base backup has met a page with a wrong checksum.
+    #[must_use]
+    pub fn is_checksum_failure(&self) -> bool {
+        matches!(self, Self::ProgramFailed { program: "pg_basebackup", why } if why.contains("checksum error"))
+    }
+
     /// Returns a function that adds the failed operation and its path to an I/O error.
     pub fn file(operation: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Self {
         let wrap = os::Error::file(operation, path);

@@ -56,15 +56,7 @@ impl Ledger {
             self.checksum_failure_ms = at_ms;
             let relation =
                 database.map_or("the shared catalogs".to_string(), |name| format!("database {name}"));
-            let kind = DamageKind::ChecksumFailures;
-            self.record(Damage {
-                file: String::new(),
-                relation,
-                block: None,
-                kind,
-                is_certain: true,
-                found_ms: at_ms,
-            });
+            self.record(Damage::checksum_failures(relation, at_ms));
         }
     }
 
@@ -93,9 +85,8 @@ impl Ledger {
     }
 
     /// Starts over with a copy that has the damage of its source.
-    pub fn replace_copy(&mut self, inherited: &[Damage]) {
-        self.damage =
-            inherited.iter().filter(|damage| damage.kind != DamageKind::ChecksumFailures).cloned().collect();
+    pub fn replace_copy(&mut self, inherited: Vec<Damage>) {
+        self.damage = inherited;
         self.verified_ms = None;
     }
 
@@ -126,7 +117,7 @@ impl Ledger {
     /// What member `me` reports. Damage that the operator has `accepted` has no consequences.
     #[must_use]
     pub fn condition(&self, me: &NodeId, accepted: &[String]) -> CopyCondition {
-        let is_accepted = |damage: &Damage| accepted.contains(&damage.key(me).to_string());
+        let is_accepted = |damage: &Damage| damage.is_accepted(me, accepted);
         let mut damage: Vec<&Damage> = self.damage.iter().collect();
         damage.sort_by_cached_key(|damage| (is_accepted(damage), !damage.is_certain));
         let open = damage.first().filter(|damage| !is_accepted(damage));

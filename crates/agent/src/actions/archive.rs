@@ -89,7 +89,16 @@ impl ActionContext {
         let own = snapshot.reports.get(&me).and_then(|(report, _)| report.server.as_ref());
         let may_discard =
             may_discard(snapshot.forecast_input(), &me) || own.is_some_and(|own| state.is_superseded(own));
-        CloneParams { address, timeline, sysid, rate_mb, is_needed, may_discard, replica }
+        CloneParams {
+            address,
+            timeline,
+            sysid,
+            rate_mb,
+            is_needed,
+            may_discard,
+            allows_invalid_pages: false,
+            replica,
+        }
     }
 
     /// Fetches missing WAL from the archive. If that fails, the standby is re-cloned later.

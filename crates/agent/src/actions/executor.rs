@@ -501,9 +501,7 @@ impl ActionContext {
                         .rewind(&address, Some(Box::pin(dialer)), &self.lineage_of(leader)?, progress)
                         .await
                 }
-                RebuildMethod::Clone => {
-                    rebuilder.copy_from(self.clone_params(&address, &self.replica_methods()), progress).await
-                }
+                RebuildMethod::Clone => self.clone_primary(&leader.node, &address).await,
             }
         };
         // If a clone fails before replacing the old data directory, allow that directory to be used again,
@@ -512,13 +510,6 @@ impl ActionContext {
         let may_return = how == RebuildMethod::Clone && !requested;
         self.while_rebuilding(how, work, |why| may_return && precedes_replacement(why)).await?;
         self.local.slot_copies.note_rebuild();
-        if how == RebuildMethod::Clone {
-            let source = snapshot
-                .reports
-                .get(&leader.node)
-                .and_then(|(report, _)| report.server.as_ref()?.copy.as_ref());
-            self.shared.inbox.ledger.lock().replace_copy(source.map_or(&[], |copy| &copy.damage));
-        }
         Ok(())
     }
 }

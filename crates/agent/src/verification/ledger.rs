@@ -41,7 +41,7 @@ pub(crate) async fn keep(context: Arc<AgentContext>) {
             if let Some(epoch) = shared.state().epoch().filter(|epoch| ledger.epoch != Some(epoch.id)) {
                 ledger.epoch = Some(epoch.id);
                 if !epoch.plan.purpose.is_upgrade() {
-                    ledger.replace_copy(&[]);
+                    ledger.replace_copy(Vec::new());
                 }
             }
             if *ledger == saved {

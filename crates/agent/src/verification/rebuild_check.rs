@@ -52,10 +52,9 @@ pub(crate) async fn run(
     }
     let refusal = |why| Error::PrimaryMayBeDamaged { me: me.to_string(), primary: primary.to_string(), why };
     // A rewind copies `pg_xact`, but of the relations only the pages that have changed.
-    let is_copied = |damage: &Damage| {
-        damage.is_located() && (how == RebuildMethod::Clone || damage.file.starts_with("pg_xact/"))
-    };
-    if theirs.copy.as_ref().is_some_and(|copy| copy.is_damaged && copy.damage.iter().any(is_copied)) {
+    let is_copied = |damage: &Damage| how == RebuildMethod::Clone || damage.file.starts_with("pg_xact/");
+    let accepted = &state.settings.accepted_problems;
+    if theirs.copy.as_ref().is_some_and(|copy| copy.open_damage(primary, accepted).any(is_copied)) {
         return Err(refusal("is damaged".into()));
     }
     let term = state.leadership.term;

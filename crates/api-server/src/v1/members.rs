@@ -9,7 +9,7 @@ use cluster::NodeId;
 use cluster::command::{Addresses, Change, Kind};
 use cluster::goal::Goal;
 use cluster::raft_voters::voting_members;
-use cluster::report::{Damage, Report};
+use cluster::report::Report;
 use failover::forecast;
 use host_config::check_address;
 use postgres::unlogged::UnloggedReport;
@@ -48,11 +48,9 @@ fn check_source(api: &ApiState) -> HttpResult<()> {
     let primary =
         snapshot.state.leadership.leader.as_ref().and_then(|leader| snapshot.reports.get(&leader.node));
     let is_damaged = |report: &Report| {
-        let is_open = |damage: &Damage| {
-            let key = damage.key(&report.member.node).to_string();
-            damage.is_located() && !snapshot.state.settings.accepted_problems.contains(&key)
-        };
-        report.server.iter().flat_map(|server| &server.copy).any(|copy| copy.damage.iter().any(is_open))
+        let accepted = &snapshot.state.settings.accepted_problems;
+        let copy = report.server.as_ref().and_then(|server| server.copy.as_ref());
+        copy.is_some_and(|copy| copy.open_damage(&report.member.node, accepted).next().is_some())
     };
     match primary.filter(|(report, _)| is_damaged(report)) {
         Some((report, _)) => Err(crate::reply::refuse(

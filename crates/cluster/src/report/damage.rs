@@ -26,6 +26,22 @@ pub struct CopyCondition {
     pub verified_ms: Option<u64>,
 }
 
+impl CopyCondition {
+    /// The located damage of `node` whose problems are not among the `accepted` ones. It must not be copied over
+    /// another member's data.
+    pub fn open_damage(&self, node: &NodeId, accepted: &[String]) -> impl Iterator<Item = &Damage> {
+        self.damage.iter().filter(move |damage| damage.is_located() && !damage.is_accepted(node, accepted))
+    }
+
+    /// Whether a clone of `node` may include pages with wrong checksums, on which `pg_basebackup` otherwise fails. The
+    /// damage must be on record, and the operator must have accepted it if the clone replaces another copy.
+    #[must_use]
+    pub fn allows_invalid_pages(&self, node: &NodeId, accepted: &[String], replaces_copy: bool) -> bool {
+        let mut certain = self.damage.iter().filter(|damage| damage.is_certain);
+        certain.any(|damage| !replaces_copy || damage.is_accepted(node, accepted))
+    }
+}
+
 /// The first damage that was found in one file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Damage {
@@ -60,6 +76,13 @@ pub enum DamageKind {
 }
 
 impl Damage {
+    /// Checksum failures whose pages are unknown. `place` completes the phrase "checksum failures in".
+    #[must_use]
+    pub fn checksum_failures(place: String, found_ms: u64) -> Self {
+        let kind = DamageKind::ChecksumFailures;
+        Self { file: String::new(), relation: place, block: None, kind, is_certain: true, found_ms }
+    }
+
     /// The `cannot_serve` of a member whose copy is damaged.
     pub const CANNOT_SERVE: &str = "its data is damaged";
 
@@ -67,6 +90,12 @@ impl Damage {
     #[must_use]
     pub fn is_located(&self) -> bool {
         self.is_certain && self.kind != DamageKind::ChecksumFailures
+    }
+
+    /// Whether the problem that reports this damage on `node` is among the `accepted` ones.
+    #[must_use]
+    pub fn is_accepted(&self, node: &NodeId, accepted: &[String]) -> bool {
+        accepted.contains(&self.key(node).to_string())
     }
 
     /// The key of the problem that reports this damage on `node`.

@@ -289,7 +289,8 @@ impl Instance {
 
     /// Whether the data directory is initialized. An unreadable directory counts as initialized, so that it
     /// is not replaced.
-    pub(crate) fn has_data(&self) -> bool {
+    #[must_use]
+    pub fn has_data(&self) -> bool {
         self.site.dir.pgdata().join("PG_VERSION").try_exists().unwrap_or(true)
     }
 

@@ -120,6 +120,9 @@ impl Rebuilder {
         if params.rate_mb > 0 {
             args.push(format!("--max-rate={}M", params.rate_mb));
         }
+        if params.allows_invalid_pages {
+            args.push("--no-verify-checksums".to_string());
+        }
         let watchdog = Watchdog::new(STALL_LIMIT);
         let consume_line = |line: &str| {
             // The primary's checkpoint cannot be observed from here. Keepalives detect a lost host.

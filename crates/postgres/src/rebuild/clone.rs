@@ -47,6 +47,8 @@ pub struct CloneParams<'a> {
     pub is_needed: bool,
     /// Whether deleting the old data first is allowed when there is no room for both copies.
     pub may_discard: bool,
+    /// Whether a base backup copies pages with wrong checksums instead of failing.
+    pub allows_invalid_pages: bool,
     pub replica: &'a ReplicaMethods,
 }
 

@@ -31,8 +31,16 @@ impl Rebuilder {
         replica: &ReplicaMethods,
         may_discard: bool,
     ) -> Result<Option<Error>> {
-        let (timeline, sysid, rate_mb, is_needed) = (Timeline(0), 0, 0, false);
-        let params = CloneParams { address, timeline, sysid, rate_mb, is_needed, may_discard, replica };
+        let params = CloneParams {
+            address,
+            timeline: Timeline(0),
+            sysid: 0,
+            rate_mb: 0,
+            is_needed: false,
+            may_discard,
+            allows_invalid_pages: false,
+            replica,
+        };
         let checked = match Volumes::of(&self.pg.site.dir, self.pg.site.run_as) {
             Ok(volumes) if address.is_empty() || volumes.is_interrupted() => Ok(()),
             Ok(volumes) => self.plan_copy(params, volumes).await.map(drop),
