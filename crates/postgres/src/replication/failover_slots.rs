@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 use os::durable;
 use os::sync::Mutex;
 use tokio::sync::MutexGuard;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::error::{Error, Result};
 use crate::instance::Instance;
-use crate::layout::{ABANDONED_SLOT, remove_tree};
+use crate::layout::ABANDONED_SLOT;
 use crate::quote::literal;
 use crate::replication::slot_files;
 use crate::settings::ConfigManager;
@@ -37,6 +37,8 @@ const LEFTOVERS: &str = "SELECT slot_name FROM pg_replication_slots \
 /// The slot sync worker sleeps for up to 30 s.
 const REPLACEMENT_LIMIT: Duration = Duration::from_secs(35);
 const REPLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a promotion waits for the list of copies.
+const COPIES_LIMIT: Duration = Duration::from_millis(300);
 
 pub struct FailoverSlots {
     pg: Arc<Instance>,
@@ -171,9 +173,9 @@ impl FailoverSlots {
         let sql = self.pg.sql().await?;
         let copies = sql.column("list its logical slots", COPIES).await?;
         let is_standby = sql.value("report its recovery status", "SELECT pg_is_in_recovery()").await? == "t";
-        let mut dropped = self.lock_dropped().await;
+        let mut dropped = self.dropped.lock().await;
         // The other copies may need the room.
-        dropped.retain(|backup| is_standby && !copies.contains(&backup.name));
+        dropped.retain(|backup| is_standby && backup.is_needed(&copies));
         *self.unsynced.lock() = dropped.iter().map(|backup| backup.name.clone()).collect();
         Ok(())
     }
@@ -194,8 +196,14 @@ impl FailoverSlots {
     /// the guard is held, so a promotion must hold it until the server has left recovery.
     pub(crate) async fn lock_dropped(&self) -> MutexGuard<'_, Vec<SlotBackup>> {
         let mut dropped = self.dropped.lock().await;
-        // Without its duplicate, a slot may have lost catalog rows that it needs.
-        dropped.retain(|backup| !backup.session.is_closed());
+        if !dropped.is_empty() {
+            let list = async { self.pg.sql().await?.column("list its logical slots", COPIES).await };
+            let copies = match timeout(COPIES_LIMIT, list).await {
+                Ok(Ok(copies)) => copies,
+                Ok(Err(_)) | Err(_) => Vec::new(),
+            };
+            dropped.retain(|backup| backup.is_needed(&copies));
+        }
         dropped
     }
 
@@ -230,10 +238,18 @@ pub(crate) struct SlotBackup {
 }
 
 impl SlotBackup {
+    /// A backup whose duplicate has ended is useless, because the slot may have lost catalog rows that it needs.
+    fn is_needed(&self, copies: &[String]) -> bool {
+        !copies.contains(&self.name) && !self.session.is_closed()
+    }
+
     /// Brings back the slot. The server must have been killed, because a clean shutdown could remove the slot's WAL.
     pub(crate) fn restore(&self, pg: &Instance) -> Result<()> {
         // An incomplete copy may have the name.
-        remove_tree(&pg.site.dir.slot(&self.name))?;
+        let directory = pg.site.dir.slot(&self.name);
+        if directory.exists() {
+            slot_files::remove(&directory)?;
+        }
         slot_files::install(pg, &self.name, &[(slot_files::STATE, &self.state)])
     }
 }
