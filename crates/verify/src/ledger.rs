@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use cluster::NodeId;
 use cluster::operation::Outcome;
-use cluster::report::{CopyCondition, Damage, DamageKind};
+use cluster::report::{CopyCondition, Damage};
 use serde::{Deserialize, Serialize};
 
 use crate::run::{Run, Scope};
@@ -70,8 +70,7 @@ impl Ledger {
             // The absent member may have the only good copy.
             let is_compared = run.has_all_members && run.members.len() > 1;
             self.damage.retain(|damage| {
-                let is_checked =
-                    is_compared || matches!(damage.kind, DamageKind::Checksum | DamageKind::ChecksumFailures);
+                let is_checked = is_compared || damage.is_checksum_failure();
                 damage.found_ms >= run.began_ms || !is_checked || !run.scope.covers(damage)
             });
         }
@@ -119,7 +118,10 @@ impl Ledger {
     pub fn condition(&self, me: &NodeId, accepted: &[String]) -> CopyCondition {
         let is_accepted = |damage: &Damage| damage.is_accepted(me, accepted);
         let mut damage: Vec<&Damage> = self.damage.iter().collect();
-        damage.sort_by_cached_key(|damage| (is_accepted(damage), !damage.is_certain));
+        // Checksum failures must not be cut off, because they decide how this member is cloned.
+        damage.sort_by_cached_key(|damage| {
+            (is_accepted(damage), !damage.is_certain, !damage.is_checksum_failure())
+        });
         let open = damage.first().filter(|damage| !is_accepted(damage));
         CopyCondition {
             is_damaged: open.is_some_and(|damage| damage.is_certain),
@@ -132,6 +134,8 @@ impl Ledger {
 
 #[cfg(test)]
 mod tests {
+    use cluster::report::DamageKind;
+
     use super::*;
 
     fn node(name: &str) -> NodeId {
@@ -194,6 +198,31 @@ mod tests {
         assert_eq!(ledger.damage.len(), STORED_MAX + 1);
         ledger.follow(&me, completed(Scope::Database { name: "shop".into(), oid: 5 }, &["n1", "n2"]));
         assert!(ledger.damage.len() == 1 && ledger.condition(&me, &[]).is_damaged);
+    }
+
+    #[test]
+    fn invalid_pages_replace_a_copy_only_if_the_operator_has_accepted_them() {
+        let (me, mut ledger) = (node("n1"), Ledger::default());
+        let invalid = |number| Damage { kind: DamageKind::Checksum, ..zeroed(number, 10) };
+        // The answers for a member without data, and for one with data.
+        let allows = |ledger: &Ledger, accepted: &[String]| {
+            let condition = ledger.condition(&me, accepted);
+            [false, true].map(|replaces_copy| condition.allows_invalid_pages(&me, accepted, replaces_copy))
+        };
+        let mut accepted = Vec::new();
+        for number in 0..REPORTED_MAX {
+            ledger.record(zeroed(number, 10));
+            accepted.push(zeroed(number, 10).key(&me).to_string());
+        }
+        assert_eq!(allows(&ledger, &accepted), [false, false]);
+        ledger.record(invalid(20));
+        assert_eq!(allows(&ledger, &accepted), [true, false]);
+        accepted.push(invalid(20).key(&me).to_string());
+        assert_eq!(allows(&ledger, &accepted), [true, true]);
+        ledger.note_checksum_failure(None, 30);
+        assert_eq!(allows(&ledger, &accepted), [true, true]);
+        ledger.record(invalid(21));
+        assert_eq!(allows(&ledger, &accepted), [true, false]);
     }
 
     #[test]

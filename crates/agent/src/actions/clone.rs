@@ -35,7 +35,7 @@ impl ActionContext {
         let snapshot = self.shared.snapshot();
         let Some(member) = snapshot.state.members.get(primary) else { return };
         // A further report would be a new problem, which the operator has not accepted.
-        if condition_of(&snapshot, primary).damage.iter().any(|damage| damage.is_certain) {
+        if condition_of(&snapshot, primary).damage.iter().any(Damage::is_checksum_failure) {
             return;
         }
         let damage = Damage::checksum_failures("a base backup".to_string(), clock::unix_ms());

@@ -34,11 +34,16 @@ impl CopyCondition {
     }
 
     /// Whether a clone of `node` may include pages with wrong checksums, on which `pg_basebackup` otherwise fails. The
-    /// damage must be on record, and the operator must have accepted it if the clone replaces another copy.
+    /// failure must be on record. If the clone replaces another copy, the operator must have accepted it, and all
+    /// located damage too. Unlocated failures may stay open, because each read of an accepted page adds one.
     #[must_use]
     pub fn allows_invalid_pages(&self, node: &NodeId, accepted: &[String], replaces_copy: bool) -> bool {
-        let mut certain = self.damage.iter().filter(|damage| damage.is_certain);
-        certain.any(|damage| !replaces_copy || damage.is_accepted(node, accepted))
+        let mut failures = self.damage.iter().filter(|damage| damage.is_checksum_failure());
+        if !replaces_copy {
+            return failures.next().is_some();
+        }
+        failures.any(|damage| damage.is_accepted(node, accepted))
+            && self.open_damage(node, accepted).next().is_none()
     }
 }
 
@@ -92,6 +97,12 @@ impl Damage {
         self.is_certain && self.kind != DamageKind::ChecksumFailures
     }
 
+    /// Whether PostgreSQL itself rejects the damaged pages.
+    #[must_use]
+    pub fn is_checksum_failure(&self) -> bool {
+        matches!(self.kind, DamageKind::Checksum | DamageKind::ChecksumFailures)
+    }
+
     /// Whether the problem that reports this damage on `node` is among the `accepted` ones.
     #[must_use]
     pub fn is_accepted(&self, node: &NodeId, accepted: &[String]) -> bool {
@@ -118,7 +129,7 @@ impl fmt::Display for Damage {
         let Some(block) = self.block else {
             return match self.kind {
                 DamageKind::ChecksumFailures => {
-                    write!(f, "PostgreSQL has counted checksum failures in {relation}")
+                    write!(f, "PostgreSQL has found checksum failures in {relation}")
                 }
                 _ => write!(f, "{relation} are affected"),
             };

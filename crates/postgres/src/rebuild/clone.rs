@@ -54,29 +54,31 @@ pub struct CloneParams<'a> {
 
 impl Rebuilder {
     /// Clones the database into the staging directory, trying each method in turn. If all fail, returns the
-    /// last error.
+    /// last error, unless one was a checksum failure, which shows that the source is damaged.
     pub(super) async fn make_copy(
         &self,
         params: CloneParams<'_>,
         plan: &ClonePlan,
         report_progress: &impl Fn(Progress),
     ) -> Result<()> {
-        let mut made = Err(Error::BadCopy("no clone method is configured".to_string()));
+        let mut failure = Error::BadCopy("no clone method is configured".to_string());
         let from_primary = [CloneMethod::Basebackup];
         let mut methods =
             if params.is_needed && self.pg.has_data() { &from_primary[..] } else { &params.replica.methods };
         while let [method, rest @ ..] = methods {
             report_progress(progress("clone", Some(0), &format!("starting {}", method.as_ref())));
-            made = self.copy_by(method, params, plan, report_progress).await;
-            let Err(why) = &made else {
+            let Err(why) = self.copy_by(method, params, plan, report_progress).await else {
                 tracing::info!("cloned the data directory with method {}", method.as_ref());
-                break;
+                return Ok(());
             };
             tracing::warn!(%why, "clone method {} failed", method.as_ref());
             self.clear_copy(plan)?;
             methods = if matches!(why, Error::BackupLacksPages(_)) { &from_primary } else { rest };
+            if !failure.is_checksum_failure() {
+                failure = why;
+            }
         }
-        made
+        Err(failure)
     }
 
     async fn copy_by(
