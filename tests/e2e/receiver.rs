@@ -7,11 +7,12 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use api::{Client, endpoints};
 use fault_matrix::fault;
 use playground::layout::PlannedNode;
 use serde_json::{Value, json};
 
-use crate::harness::{TestCluster, wait_until};
+use crate::harness::{TestCluster, wait_until, wait_until_async};
 
 /// Records each entry of each message, and each ping as the kind `ping`. It never answers the path `/slow`.
 #[derive(Clone)]
@@ -92,5 +93,11 @@ pub async fn restart_agent(cluster: &TestCluster, node: &PlannedNode) {
     let old = cluster.stage.pids(node).agent;
     fault::kill_agent(&cluster.stage, node);
     wait_until(|| cluster.stage.pids(node).agent.is_some_and(|pid| Some(pid) != old), "a new agent").await;
+    // For a moment, the other members still show the old agent's last report.
+    let urls = vec![format!("http://{}:{}", node.address, node.api)];
+    let own = Client { urls, ..cluster.stage.client() };
+    let is_settled =
+        async || own.call(endpoints::status()).await.is_ok_and(|status| status.why_unsettled().is_none());
+    wait_until_async(is_settled, "the new agent's own status").await;
     cluster.whole().await;
 }
