@@ -3,60 +3,11 @@
 
 #![allow(clippy::unwrap_used)] // a panic in a test is its report
 
-use consensus::{MemoryLog, Message, RaftMachine, RaftTiming, ReadId, Snapshot, Voters};
+mod group;
+
+use consensus::{Message, RaftMachine, RaftTiming, ReadId};
+use group::Group;
 use raft::eraftpb::MessageType;
-
-/// Three members, led by the first.
-struct Group {
-    members: Vec<RaftMachine>,
-    /// Messages that were not delivered.
-    held: Vec<Message>,
-    /// Confirmed reads, each with the member that asked.
-    confirmed: Vec<(u64, ReadId)>,
-    /// The applying member's id, for each entry that was applied without waiting for a disk write.
-    applied_first: Vec<u64>,
-}
-
-impl Group {
-    fn new() -> Group {
-        let mut log = MemoryLog::default();
-        let voters = Voters { voters: vec![1, 2, 3], learners: Vec::new() };
-        log.install(Snapshot { data: Vec::new(), index: 1, term: 1, voters });
-        let members =
-            (1..=3).map(|id| RaftMachine::new(id, log.clone(), RaftTiming::default()).unwrap()).collect();
-        let mut group = Group { members, held: Vec::new(), confirmed: Vec::new(), applied_first: Vec::new() };
-        group.members[0].campaign();
-        group.exchange(|_| true);
-        group
-    }
-
-    /// Delivers the messages that `passes` accepts, until no member has more to send.
-    fn exchange(&mut self, passes: impl Fn(&Message) -> bool) {
-        loop {
-            let mut sent = Vec::new();
-            for (id, member) in (1..).zip(&mut self.members) {
-                while let Some(work) = member.work() {
-                    self.confirmed.extend(work.reads.iter().map(|(read, _)| (id, *read)));
-                    if work.may_apply_first {
-                        assert!(work.entries.is_empty() && work.snapshot.is_none());
-                        self.applied_first.extend(work.committed.iter().map(|_| id));
-                    }
-                    sent.extend(work.now.into_iter().chain(member.finish().messages));
-                }
-            }
-            if sent.is_empty() {
-                return;
-            }
-            for message in sent {
-                if passes(&message) {
-                    self.members[usize::try_from(message.to).unwrap() - 1].step(&message);
-                } else {
-                    self.held.push(message);
-                }
-            }
-        }
-    }
-}
 
 fn read(number: u64) -> ReadId {
     ReadId { boot: 7, number }
