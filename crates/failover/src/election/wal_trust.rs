@@ -8,7 +8,7 @@
 //!              the host reboots                            its files are replaced
 //!   Verified ──────────────────▶ Unverified       any ────────────────────────────▶ Restored
 //!      ▲                             │                                                 │
-//!      └──── it reaches the primary's flush position, is rebuilt, or opens a term ─────┘
+//!      └──── it reaches the primary's flush position, is rebuilt, or is promoted ──────┘
 //! ```
 //!
 //! This check only ever makes an election stricter than `ClusterState::apply` requires.
@@ -31,11 +31,20 @@ use crate::verdict::{Decision, WaitReason};
 const ABSENCE_LIMIT: Duration = Duration::from_secs(30);
 
 /// Updates the trust in the local WAL, which is verified once it holds everything that the primary had
-/// flushed.
+/// flushed, or once this member has been promoted.
 pub(crate) fn observe(view: &View<'_>) -> OwnWal {
     let mut wal = view.me.wal;
     let in_doubt = wal.trust.is_some_and(|trust| trust != WalTrust::Verified);
-    let Some(server) = view.server().filter(|_| in_doubt && view.phase() == Phase::Open) else { return wal };
+    let Some(server) = view.server().filter(|_| in_doubt) else { return wal };
+    let on_timeline = view.state.election().is_some_and(|e| e.tli == server.lineage.timeline);
+    // The election has shown that this WAL has every acknowledged commit. The term need not be open, because
+    // it may end first, and the next election can depend on this position.
+    if on_timeline && server.state == ServerState::Primary && view.i_lead() {
+        wal.trust = Some(WalTrust::Verified);
+    }
+    if view.phase() != Phase::Open {
+        return wal;
+    }
     let term = view.term();
     let heard_at = view.other_leader().and_then(|l| view.peers.get(&l.node)).map(|heard| heard.at);
     let recent = heard_at.is_some_and(|at| at >= wal.reports_from);
@@ -43,11 +52,9 @@ pub(crate) fn observe(view: &View<'_>) -> OwnWal {
     // Keep the first WAL position that the primary reported as the catch-up target. Under load, a standby
     // never reaches the newest one.
     wal.target = wal.target.filter(|(t, _)| *t == term).or(primary.map(|l| (term, l.end)));
-    let on_timeline = view.state.election().is_some_and(|e| e.tli == server.lineage.timeline);
     let reached =
         server.state == ServerState::Standby && wal.target.is_some_and(|(_, end)| server.end >= end);
-    let leads = server.state == ServerState::Primary && view.i_lead();
-    if on_timeline && (reached || leads) {
+    if on_timeline && reached {
         wal.trust = Some(WalTrust::Verified);
     }
     wal
