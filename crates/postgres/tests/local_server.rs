@@ -173,6 +173,23 @@ async fn promotion_succeeds_after_the_standby_file_was_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn promotion_is_refused_if_the_wal_ends_before_the_elected_position() {
+    let dir = temp_dir_on_disk();
+    let mut server = TestServer::initdb(&pg_bin(), dir.path(), "n1", 1);
+    server.start_standby(None);
+    let local = attach(dir.path(), &server).await;
+    let end = local.scanner.wal_end().await.unwrap().end;
+    let params = |base| PromoteParams { timeline: Timeline(3), rule: SyncRule::leader_only(), base };
+
+    let refusal = local.promoter.promote(params(Lsn(end.0 + 8)), |_| async { Ok(()) }).await.unwrap_err();
+    assert!(refusal.to_string().contains("TAN0455"), "{refusal}");
+    assert_eq!(server.sql("select pg_is_in_recovery()"), "t");
+
+    local.promoter.promote(params(end), |_| async { Ok(()) }).await.unwrap();
+    assert_eq!(server.sql("select pg_is_in_recovery()"), "f");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failed_start_does_not_hide_why_the_last_clone_failed() {
     let dir = temp_dir_on_disk();
     let mut server = TestServer::initdb(&pg_bin(), dir.path(), "n1", 1);

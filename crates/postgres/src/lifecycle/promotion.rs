@@ -134,14 +134,17 @@ impl Promoter {
         });
     }
 
-    /// Returns the end of the WAL. First restarts the server in two cases:
+    /// Returns the end of the WAL. Fails if that precedes `base`, because the WAL was damaged or the disk was
+    /// restored after the election. First restarts the server in two cases:
     ///
     /// - It has the history file of a newer timeline but no WAL from it, because recovery may already target that
     ///   timeline and would be promoted from there.
     /// - It has dropped logical slots whose synchronized copies have not arrived.
     async fn wal_to_promote(&self, base: Lsn, dropped_slots: &mut Vec<SlotBackup>) -> Result<WalPosition> {
         let log = self.lifecycle.scanner.wal_end().await?;
-        self.check_damage(base)?;
+        if log.end < base {
+            return Err(wal::WalError::EndsEarly { end: log.end, known: base }.into());
+        }
         if timelines::has_strays(&self.pg.site.dir.pgdata().join("pg_wal"), log.lineage.timeline)? {
             tracing::warn!(timeline = %log.lineage.timeline, "restarting PostgreSQL to discard abandoned timelines");
         } else if !dropped_slots.is_empty() {

@@ -57,7 +57,7 @@ impl World {
                 }
                 let server = &self.hosts[at].server;
                 let base = self.seen_by(at).election().map(|election| election.base.lsn);
-                if server.wal.found_damage().is_some_and(|damage| Some(damage.at) < base) {
+                if Some(server.wal.end()) < base {
                     return failed("its WAL ends early", true);
                 }
                 if matches!(server.defect, Some(Defect::Logins | Defect::Promotion)) {
