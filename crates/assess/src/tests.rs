@@ -253,3 +253,20 @@ fn agent_that_keeps_restarting_is_reported_until_it_stays_up() {
     assert_eq!(look(5, 50), ["TAN0797 n2/process:agent"]);
     assert!(look(5, 100).is_empty());
 }
+
+#[test]
+fn only_located_damage_of_the_primary_is_said_to_stop_a_clone() {
+    use cluster::report::{CopyCondition, Damage, DamageKind};
+    let impact = |damage: Damage| {
+        let (state, mut reports) = healthy();
+        let copy = CopyCondition { damage: vec![damage], ..CopyCondition::default() };
+        let server = ServerReport { copy: Some(Box::new(copy)), ..ServerReport::default() };
+        reports.get_mut(&id("n1").node).unwrap().0.server = Some(server);
+        let problems = status(&state, &reports, None).problems;
+        problems.into_iter().find(|problem| problem.impact.starts_with("Queries may fail")).unwrap().impact
+    };
+    let unlocated = Damage::checksum_failures("database app".into(), 0);
+    let located = Damage { file: "base/5/16384".into(), kind: DamageKind::Checksum, ..unlocated.clone() };
+    assert!(impact(located).contains("re-cloned"));
+    assert!(!impact(unlocated).contains("re-cloned"));
+}

@@ -44,9 +44,10 @@ fn problem(observed: &Observed<'_>, node: &NodeId, damage: &Damage) -> Problem {
         format!("{node} may be damaged, but no majority decides: {damage}")
     };
     let impact = match (primary == Some(node), damage.is_certain) {
-        (true, true) => {
+        (true, true) if damage.is_located() => {
             "Queries may fail or miss rows. Backups do not expire, and no member with data is re-cloned until you accept this problem."
         }
+        (true, true) => "Queries may fail or miss rows, and backups do not expire.",
         (true, false) => "Queries may miss rows, and backups do not expire.",
         (false, true) => "It gets no reads, and other members are promoted first.",
         (false, false) => "Queries there may miss rows.",
