@@ -43,4 +43,5 @@ pub(super) fn resume(world: &mut World, at: usize) {
         world.thaw_waiting(at);
     }
     world.thaw_agent(at);
+    world.thaw_proxies(at);
 }

@@ -120,6 +120,15 @@ impl World {
         }
     }
 
+    /// Lets the proxies of a host that was paused read what their applications sent in the meantime.
+    pub(crate) fn thaw_proxies(&mut self, at: HostIndex) {
+        for app in 0..self.front.apps.len() {
+            if self.front.proxies[self.front.apps[app].proxy].home == Some(at) {
+                self.app_turn(app);
+            }
+        }
+    }
+
     pub(super) fn proxy_tick(&mut self, proxy: usize) {
         self.after(TICK, SimEvent::Front(Box::new(FrontEvent::Tick(proxy))));
         self.time_out_connections(proxy);
