@@ -1,6 +1,7 @@
 """Routine work on RDS is no worse for the proxy's clients than for direct ones, and the guide works as written."""
 
 import ctypes
+import functools
 import json
 import re
 import shlex
@@ -42,6 +43,9 @@ def clients_follow_a_blue_green_switchover_and_a_restore_by_rename(stage: Any) -
     )
     fake.settle()
     rds.modify_db_instance(DBInstanceIdentifier="shop-green-abc123", BackupRetentionPeriod=1, ApplyImmediately=True)
+    # The instance stays available for a moment, and reboots when the change takes effect.
+    green = functools.partial(rds.describe_db_instances, DBInstanceIdentifier="shop-green-abc123")
+    wait_until("backups to be enabled", lambda: green()["DBInstances"][0]["BackupRetentionPeriod"] == 1)
     fake.settle()
     fake.timings(dns_ms=4000, modify_ms=4000)
     # RDS terminates blue's sessions, which disconnects a client in mid-statement, with or without the proxy.

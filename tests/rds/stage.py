@@ -8,6 +8,7 @@ import socket
 import subprocess
 import tempfile
 import time
+import urllib.error
 import urllib.request
 from pathlib import Path
 
@@ -127,7 +128,10 @@ class Fake:
         self.settle()
 
     def fault(self, kind, what):
-        http(f"{self.stage.url}/fake/fault", {kind: what})
+        try:
+            http(f"{self.stage.url}/fake/fault", {kind: what})
+        except urllib.error.HTTPError as error:
+            raise AssertionError(f"the fault {kind} failed: {error.read().decode()}") from error
 
     def timings(self, **ms):
         http(f"{self.stage.url}/fake/timings", ms)
