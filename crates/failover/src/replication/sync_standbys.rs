@@ -86,17 +86,22 @@ fn finish(view: &View<'_>, older: &ActiveRule, newest: &ActiveRule) -> SyncRuleS
     SyncRuleStep::Prove(Action::ChangeRule { term: view.term(), from, to, rule_number: newest.rule_number })
 }
 
-/// Whether a change is stuck because the new rule cannot be satisfied although the old one could, as when n3
-/// fails while n2 is being removed. Only a new term resolves this.
+/// Whether a change is stuck because the new rule cannot be satisfied although another could: the old one, as when
+/// n3 fails while n2 is being removed, or the one that would follow the change. Only a new term resolves this.
 pub(crate) fn change_is_stuck(view: &View<'_>) -> bool {
+    if on(Mutant::NowhereForever)
+        || view.phase() != Phase::Open
+        || !view.i_lead()
+        || view.me.leading.is_none()
+    {
+        return false;
+    }
     let Some(newest) = view.state.newest_rule().filter(|r| !is_proven(view, r)) else { return false };
-    let older = view.state.current_term_rules().find(|r| r.rule_number != newest.rule_number);
-    let well = older.is_some_and(|r| view.can_be_satisfied(&r.rule));
-    !on(Mutant::NowhereForever)
-        && view.phase() == Phase::Open
-        && view.i_lead()
-        && well
-        && !view.can_be_satisfied(&newest.rule)
+    let Some(older) = view.state.current_term_rules().find(|r| r.rule_number != newest.rule_number) else {
+        return false;
+    };
+    !view.can_be_satisfied(&newest.rule)
+        && (view.can_be_satisfied(&older.rule) || view.can_be_satisfied(&wanted(view, &newest.rule).0))
 }
 
 /// Whether the new primary cannot become writable with its synchronous standbys, but a new term could use
@@ -280,8 +285,9 @@ fn may_become_synchronous(view: &View<'_>, member: &MemberId) -> bool {
     member.node != view.me.node && close && willing && !record.reinit
 }
 
-/// The next rule toward `wanted` that is safe in one reload. Standbys are added before `acks` is raised, and
-/// `acks` is lowered before standbys are removed.
+/// The next rule toward `wanted` that is safe in one reload. If `wanted` itself is not, this is the rule with the
+/// standbys of both and the lower `acks`. Any standbys that satisfy `wanted` also satisfy that rule, so the change
+/// can be confirmed.
 #[must_use]
 pub fn next_towards(current: &SyncRule, wanted: &SyncRule) -> Option<SyncRule> {
     if current == wanted {
@@ -290,13 +296,8 @@ pub fn next_towards(current: &SyncRule, wanted: &SyncRule) -> Option<SyncRule> {
     if current.is_elementary_to(wanted) {
         return Some(wanted.clone());
     }
-    let union: BTreeSet<MemberId> = current.standbys().union(wanted.standbys()).cloned().collect();
-    let lower = current.acks().min(wanted.acks());
-    let tries = [(current.standbys().clone(), lower), (union.clone(), current.acks()), (union, lower)];
-    tries
-        .into_iter()
-        .filter_map(|(s, k)| SyncRule::new(s, k).ok())
-        .find(|r| r != current && !r.is_leader_only() && current.is_elementary_to(r))
+    let union = current.standbys().union(wanted.standbys()).cloned().collect();
+    SyncRule::new(union, current.acks().min(wanted.acks())).ok()
 }
 
 /// Completes the removal of a leaving member once no active `SyncRule` needs it.
@@ -317,15 +318,16 @@ mod tests {
     }
 
     #[test]
-    fn any_rule_is_reached_by_steps_that_are_safe_in_one_reload() {
+    fn any_rule_is_reached_by_steps_that_are_safe_in_one_reload_and_need_only_its_standbys() {
         let sets: [&[&str]; 6] = [&[], &["b"], &["c"], &["b", "c"], &["c", "d"], &["b", "c", "d"]];
         let all = || sets.iter().flat_map(|s| (0..=s.len() as u32).map(|k| rule(s, k)));
         for from in all() {
             for to in all() {
                 let mut at = from.clone();
-                for _ in 0..6 {
+                for _ in 0..2 {
                     let Some(next) = next_towards(&at, &to) else { break };
                     assert!(at.is_elementary_to(&next), "{at} to {next}");
+                    assert!(next.is_acked_by(to.standbys()), "{next} on the way to {to}");
                     at = next;
                 }
                 assert_eq!(at, to, "from {from}");
