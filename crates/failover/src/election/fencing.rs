@@ -117,7 +117,8 @@ fn reason_to_kill(view: &View<'_>) -> Option<&'static str> {
         .or(hung.then_some(
             "its postmaster was stopped or accepted no connections, or a hung process blocked commits",
         ))
-        .or(rule_stuck.then_some("no synchronous standby replied, and replacing them requires a new term"))
+        .or(rule_stuck
+            .then_some("too few synchronous standbys replied, and changing them requires a new term"))
         .or_else(|| isolated().then_some("its standbys could not reach it"))
 }
 

@@ -86,22 +86,37 @@ fn finish(view: &View<'_>, older: &ActiveRule, newest: &ActiveRule) -> SyncRuleS
     SyncRuleStep::Prove(Action::ChangeRule { term: view.term(), from, to, rule_number: newest.rule_number })
 }
 
-/// Whether a change is stuck because the new rule cannot be satisfied although another could: the old one, as when
-/// n3 fails while n2 is being removed, or the one that would follow the change. Only a new term resolves this.
+/// Whether a change is stuck because the new rule cannot be satisfied, as when n3 fails while n2 is being removed,
+/// and a new term would let commits resume.
+///
+/// It would if the old rule or the desired one can be satisfied, or if a standby waits for the change before it is
+/// rebuilt.
 pub(crate) fn change_is_stuck(view: &View<'_>) -> bool {
-    if on(Mutant::NowhereForever)
-        || view.phase() != Phase::Open
-        || !view.i_lead()
-        || view.me.leading.is_none()
-    {
+    if on(Mutant::NowhereForever) || !view.i_lead() || view.me.leading.is_none() {
         return false;
     }
     let Some(newest) = view.state.newest_rule().filter(|r| !is_proven(view, r)) else { return false };
     let Some(older) = view.state.current_term_rules().find(|r| r.rule_number != newest.rule_number) else {
         return false;
     };
-    !view.can_be_satisfied(&newest.rule)
-        && (view.can_be_satisfied(&older.rule) || view.can_be_satisfied(&wanted(view, &newest.rule).0))
+    if view.can_be_satisfied(&newest.rule) || !election_can_succeed(view) {
+        return false;
+    }
+    let wants_out = |id: &MemberId| view.fresh(id, view.timing().suspicion_ms).is_some_and(|r| r.wants_out);
+    view.can_be_satisfied(&older.rule)
+        || view.can_be_satisfied(&wanted(view, &newest.rule).0)
+        || older.rule.standbys().iter().any(wants_out)
+}
+
+/// Whether a member could be elected without the failed standbys if this primary resigned. Its own report accounts
+/// only for the rules of its own terms, and a paused cluster elects no other member.
+fn election_can_succeed(view: &View<'_>) -> bool {
+    if view.state.rules.iter().any(|r| r.leader.node != view.me.node) {
+        return false;
+    }
+    let is_available =
+        |id: &MemberId| id.node == view.me.node || (!view.state.leadership.paused && view.replies(id));
+    view.data_voters().any(|(id, member)| member.leads() && !member.leaving && is_available(&id))
 }
 
 /// Whether the new primary cannot become writable with its synchronous standbys, but a new term could use
