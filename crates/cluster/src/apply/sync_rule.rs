@@ -37,10 +37,7 @@ pub(super) fn begin(
         return Err(CommandRefusal::NothingToDo("these standbys are already synchronous".into()));
     }
     if !from.is_elementary_to(rule) {
-        return Err(bad(
-            rule,
-            "one step can only add standbys, remove standbys, or change the number required",
-        ));
+        return Err(bad(rule, "one step must only weaken or only strengthen the requirement"));
     }
     check_members(s, &leader, &from, rule)?;
     check_agreed(s, &leader, &from, rule, agreed_by)?;

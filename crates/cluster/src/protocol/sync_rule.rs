@@ -112,9 +112,15 @@ impl SyncRule {
     /// elections account only for those two.
     #[must_use]
     pub fn is_elementary_to(&self, to: &Self) -> bool {
-        let union = self.standbys.union(&to.standbys).cloned().collect();
-        let hull = Self::new(union, self.acks.min(to.acks)).unwrap_or_else(|_| Self::leader_only());
-        hull == *self || hull == *to || on(Mutant::AnyStep)
+        let union = self.union(to);
+        union == *self || union == *to || on(Mutant::AnyStep)
+    }
+
+    /// The rule with the standbys of both rules and the lower `acks`. Whatever satisfies either rule satisfies it.
+    #[must_use]
+    pub fn union(&self, other: &Self) -> Self {
+        let standbys = self.standbys.union(&other.standbys).cloned().collect();
+        Self::new(standbys, self.acks.min(other.acks)).unwrap_or_else(|_| Self::leader_only())
     }
 
     /// The value of `synchronous_standby_names`. Names are quoted, because a hyphen or keyword would

@@ -300,9 +300,8 @@ fn may_become_synchronous(view: &View<'_>, member: &MemberId) -> bool {
     member.node != view.me.node && close && willing && !record.reinit
 }
 
-/// The next rule toward `wanted` that is safe in one reload. If `wanted` itself is not, this is the rule with the
-/// standbys of both and the lower `acks`. Any standbys that satisfy `wanted` also satisfy that rule, so the change
-/// can be confirmed.
+/// The next rule toward `wanted` that is safe in one reload. If `wanted` itself is not, this is the union of both,
+/// which the standbys of `wanted` can confirm.
 #[must_use]
 pub fn next_towards(current: &SyncRule, wanted: &SyncRule) -> Option<SyncRule> {
     if current == wanted {
@@ -311,8 +310,7 @@ pub fn next_towards(current: &SyncRule, wanted: &SyncRule) -> Option<SyncRule> {
     if current.is_elementary_to(wanted) {
         return Some(wanted.clone());
     }
-    let union = current.standbys().union(wanted.standbys()).cloned().collect();
-    SyncRule::new(union, current.acks().min(wanted.acks())).ok()
+    Some(current.union(wanted))
 }
 
 /// Completes the removal of a leaving member once no active `SyncRule` needs it.
