@@ -11,7 +11,7 @@ use std::time::Duration;
 use api::status::EtcdStatus;
 use cluster::command::{Change, Command};
 use cluster::report::{CopyCondition, Damage, Report};
-use cluster::{ClusterState, Durability, MemberId, NodeId, Time};
+use cluster::{ClusterState, MemberId, NodeId, Time};
 use failover::pace::{Pace, TICK};
 use failover::{Controller, ControllerEvent, Effects, fencing};
 use guard::protocol::VipLease;
@@ -296,7 +296,7 @@ impl Agent {
         }
         // Only a store read can renew the lease on the virtual IPs.
         let has_vips = self.context.vips.exist();
-        if self.needs_read() || (has_vips && self.leads()) {
+        if fencing::needs_store_read(&self.controller.view(now, 0)) || (has_vips && self.leads()) {
             channels.read.notify_one();
         }
         if has_vips {
@@ -333,13 +333,6 @@ impl Agent {
     fn etcd(&self) -> Option<EtcdStatus> {
         let health = self.context.store.is_external().then(|| self.context.store.health())?;
         Some(EtcdStatus { trouble: health.trouble, versions: health.etcd_versions })
-    }
-
-    /// Whether only a store read can confirm that this member is still the primary.
-    fn needs_read(&self) -> bool {
-        let state = self.context.view.state();
-        let asynchronous = state.rules.iter().any(|r| r.mode == Durability::Async);
-        self.leads() && (asynchronous || !self.context.shared.snapshot().grants)
     }
 
     fn send_heartbeat(&mut self) {

@@ -110,7 +110,9 @@ fn reason_to_kill(view: &View<'_>) -> Option<&'static str> {
     let hung =
         lasts(view.me.hung_since, HUNG_LIMIT + view.added_failure_timeout()) && !on(Mutant::HungForever);
     let grace = if server.overloaded { OVERLOAD_LIMIT } else { Duration::ZERO };
-    let rule_stuck = lasts(view.timers.rule_stuck_since, isolation::stuck_rule_limit(view) + grace);
+    // A new term needs the store, so this wait lasts until a store read that succeeds.
+    let stuck_for = view.timers.rule_stuck_since.map(|since| view.timers.store_read_at.since(since));
+    let rule_stuck = stuck_for.is_some_and(|time| time >= isolation::stuck_rule_limit(view) + grace);
     let isolated = || isolation::is_isolated(view) && isolation::should_hand_over(view, grace);
     misplaced
         .or(volumes::must_resign(view).then_some("one of its volumes had failed"))
@@ -222,6 +224,16 @@ pub(crate) fn needs_lease(view: &View<'_>) -> bool {
         return view.state.settings.durability == Durability::Async;
     }
     view.state.rules.iter().any(|r| r.mode == Durability::Async)
+}
+
+/// Whether this member is the primary and has to keep reading the store: because nothing else confirms its term, or
+/// because it may have to resign over its synchronous standbys.
+#[must_use]
+pub fn needs_store_read(view: &View<'_>) -> bool {
+    let asynchronous = view.state.rules.iter().any(|r| r.mode == Durability::Async);
+    let is_confirmed = view.state.rules.iter().all(|r| r.rule.is_leader_only()) || has_grants(view);
+    view.state.is_led_by(&view.me.node)
+        && (asynchronous || !is_confirmed || view.timers.rule_stuck_since.is_some())
 }
 
 /// Whether the store has been read since the current phase and the current durability mode both began. An

@@ -8,7 +8,7 @@ use cluster::command::{Kind, MemberState};
 use cluster::election_state::ElectionState;
 use cluster::report::{LeaderReport, Report, ServerReport, ServerState, StandbyProgress};
 use cluster::state::Phase;
-use cluster::{Durability, MemberId, NodeId, Term, Time};
+use cluster::{MemberId, NodeId, Term, Time};
 use failover::ControllerEvent;
 use failover::STALL_LIMIT;
 use failover::pace::Pace;
@@ -240,7 +240,7 @@ impl World {
         } else if quiet.is_some_and(|d| d > PROBE_AFTER_WAL) {
             self.probe_primary(at, now, RETRY_INTERVAL);
         }
-        if self.needs_read(at, pace.leads) {
+        if self.needs_read(at) {
             self.hosts[at].agent.reading = true;
             self.begin_read(at);
         }
@@ -283,11 +283,10 @@ impl World {
         }
     }
 
-    fn needs_read(&self, at: HostIndex, leads: bool) -> bool {
+    fn needs_read(&self, at: HostIndex) -> bool {
         let host = &self.hosts[at];
         let view = host.agent.controller.view(host.clock.local(self.now), 0);
-        let asynchronous = view.state.rules.iter().any(|r| r.mode == Durability::Async);
-        leads && !host.agent.reading && (asynchronous || !failover::fencing::has_grants(&view))
+        !host.agent.reading && failover::fencing::needs_store_read(&view)
     }
 
     /// Completes a linearizable read. If `began` is 0, there is no result, and the call only allows the next
