@@ -54,6 +54,9 @@ pub(super) fn refused(world: &World, event: &ObservedEvent) -> Option<String> {
     Some(format!("{} was told {told:?}, and {} has it", op_name(world, risen), world.hosts[at].name))
 }
 
+/// How often a proxy tries to confirm a commit whose wait for standbys was canceled.
+const CONFIRMATIONS_MAX: u32 = 5;
+
 /// An outcome is reported as unknown only if the operation was interrupted and could not be resolved.
 pub(super) fn unknown(world: &World, event: &ObservedEvent) -> Option<String> {
     let ObservedEvent::OpResult { op } = event else { return None };
@@ -71,7 +74,8 @@ pub(super) fn unknown(world: &World, event: &ObservedEvent) -> Option<String> {
     let why = o.loss.unresolved.is_some() || o.loss.xid_missing || !asks;
     let lost = o.loss.lost && why && !matches!(o.kind, OpKind::Read | OpKind::Rollback);
     // A canceled commit wait cannot be resolved in the middle of a pipeline either.
-    let fair = lost || o.cut_short && o.kind == OpKind::Pipeline;
+    let confirmations = if o.kind == OpKind::Pipeline { 0 } else { CONFIRMATIONS_MAX };
+    let fair = lost || o.canceled_waits > confirmations;
     (!fair).then(|| format!("{} was told that nobody knows: {:?}", op_name(world, *op), o.loss))
 }
 

@@ -18,6 +18,7 @@ use crate::state::client::WriteOutcome;
 use crate::state::event::{FrontEvent, SimEvent};
 use crate::state::front::backend::{Backend, BlockState, CommitContinuation, SqlError};
 use crate::state::front::conn::DownstreamPacket;
+use crate::state::front::proxy::Borrower;
 use crate::world::World;
 use crate::world::point::InjectionPoint;
 
@@ -192,13 +193,15 @@ impl World {
     /// Resumes a backend whose commit was acknowledged, or whose wait for standbys was canceled.
     pub(crate) fn resume_after_commit(&mut self, id: u64, write: u32, cut_short: bool) {
         let Some(conn) = self.front.conns.get_mut(&id).filter(|c| !c.ended) else { return };
-        let at = conn.at;
+        let (at, user) = (conn.at, conn.user);
         let mut b = std::mem::take(&mut conn.backend);
         b.xid = None;
         if cut_short {
             self.mark("front: a commit's wait was cut short");
-            if let Some(op) = self.front.op_of.get(&write) {
-                self.front.ops[*op].cut_short = true;
+            if let Some(Borrower::App(app)) = user
+                && let Some(op) = self.front.apps[app].op
+            {
+                self.front.ops[op].canceled_waits += 1;
             }
         }
         if cut_short && !self.has_mutation(Env::NoticeLost) {

@@ -40,8 +40,8 @@ pub struct Op {
     /// One write for each time that a server executed the operation.
     pub runs: Vec<u32>,
     pub loss: InDoubtCause,
-    /// The commit's wait for standbys was canceled.
-    pub cut_short: bool,
+    /// How often a wait for standbys was canceled: that of the commit, and those of the proxy's confirmations.
+    pub canceled_waits: u32,
     /// The durability was async when the operation began.
     pub leased: bool,
 }
@@ -55,7 +55,7 @@ impl Op {
             told: None,
             runs: Vec::new(),
             loss: InDoubtCause::default(),
-            cut_short: false,
+            canceled_waits: 0,
             leased,
         }
     }
