@@ -21,6 +21,8 @@ pub(super) const FAULT: Fault = Fault {
             }
             let allowed = line.word(0) == "restore" || wipe::is_healthy(world);
             let Some(mut copy) = world.hosts[at].snapshot.clone().filter(|_| allowed) else { return Ok(()) };
+            // A copy from an upgrade that was reverted holds a database that the cluster no longer knows.
+            world.observed.may_need_operator |= copy.sysid != world.truth.sysid;
             world.kill_server(at);
             let host = &mut world.hosts[at];
             copy.vanish();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster::NodeId;
 use cluster::command::{Kind, Member, MemberState};
 use cluster::manual_promotion::QUARANTINE_PREFIX;
 use cluster::state::Phase;
@@ -44,6 +45,14 @@ fn has_excluded_candidate(world: &World) -> bool {
     world.truth.leadership.phase == Phase::Revoking && world.truth.members.values().any(is_excluded)
 }
 
+/// Whether the member's data directory holds the database of its snapshot, and that is not the cluster's.
+fn has_foreign_snapshot(world: &World, node: &NodeId) -> bool {
+    let Ok(at) = world.place(node) else { return false };
+    let host = &world.hosts[at];
+    let sysid = host.server.sysid;
+    sysid != world.truth.sysid && host.snapshot.as_ref().is_some_and(|copy| copy.sysid == sysid)
+}
+
 /// One of the advised commands, as a scenario line.
 fn advised(world: &mut World) -> Option<String> {
     let is_member =
@@ -62,9 +71,9 @@ fn advised(world: &mut World) -> Option<String> {
         .map(|flags| format!("failover{}", flags.replace(" --to", "").replace("--accept-loss", "losing")))
         .collect();
     for (node, member) in &state.members {
-        let is_manual =
-            matches!(&member.state, MemberState::Quarantined { why } if why.contains(QUARANTINE_PREFIX));
-        if is_manual && !member.reinit && forecast::reinit(snapshot, &world.hosts[at].name, node).is_ok() {
+        let MemberState::Quarantined { why } = &member.state else { continue };
+        let is_expected = why.contains(QUARANTINE_PREFIX) || has_foreign_snapshot(world, node);
+        if is_expected && !member.reinit && forecast::reinit(snapshot, &world.hosts[at].name, node).is_ok() {
             commands.push(format!("reinit {node}"));
         }
     }
