@@ -14,9 +14,6 @@ CORES = min(len(os.sched_getaffinity(0)), 4)
 # Clusters detect a failure within half a second and work in bursts, so their average load must leave room.
 LOAD_MAX = 0.85 * CORES
 TESTS_MAX = 2 * CORES
-# The oldest agents get less processor time than current ones, and their guards kill them if they are a second late.
-# So no other test runs beside them. They start first, while idle jobs can still use the remaining time.
-EXCLUSIVE_STEP = "upgrade"
 # The interval between lines of progress while no job ends.
 PROGRESS_SECONDS = 20
 
@@ -30,6 +27,15 @@ class Cost(NamedTuple):
 
 
 UNKNOWN_COST = Cost(seconds=60, cpu_seconds=33)
+
+
+def runs_alone(job: Job) -> bool:
+    """Whether no other test may run beside this one. Such tests start first, while idle jobs can use the spare time.
+
+    The oldest agents get less processor time than current ones, and their guards kill them if they are a second late.
+    The mixed load fills two cores by itself, and a proxy that is half a second late cannot move its sessions.
+    """
+    return job.step == "upgrade" or job.name.startswith("mixed_load::")
 
 
 def read_costs() -> dict[str, Cost]:
@@ -65,7 +71,7 @@ class Queue:
     def run(self, jobs: list[Job]) -> None:
         """After a failure, no further job starts unless `keep_going` is set. Running tests end by themselves."""
         tests = [job for job in jobs if job.priority is Priority.NORMAL]
-        tests.sort(key=lambda job: (job.step == EXCLUSIVE_STEP, self.cost(job).seconds), reverse=True)
+        tests.sort(key=lambda job: (runs_alone(job), self.cost(job).seconds), reverse=True)
         idle = [job for job in jobs if job.priority is Priority.IDLE]
         running: list[Running] = []
         try:
@@ -92,7 +98,7 @@ class Queue:
         return time.monotonic() - self.printed_at >= PROGRESS_SECONDS
 
     def fits(self, job: Job, running: list[Job]) -> bool:
-        if any(one.step == EXCLUSIVE_STEP for one in [job, *running]):
+        if any(runs_alone(one) for one in [job, *running]):
             return not running
         if len(running) < CORES:
             return True
