@@ -274,5 +274,6 @@ async fn follow_leases(frontend: Weak<ClientContext>, mut held: watch::Receiver<
     while held.changed().await.is_ok() {
         let Some(frontend) = frontend.upgrade() else { return };
         frontend.lease.renew(*held.borrow_and_update());
+        frontend.pooler.positions.wake_readers();
     }
 }

@@ -38,7 +38,7 @@ pub trait Servers {
     fn primary(&self) -> Option<&Self::Id>;
     /// Since when there has been no primary. A standby cluster never has one.
     fn primary_lost_at(&self) -> Time;
-    /// Whether no later primary can exist.
+    /// Whether no later primary can exist. The call also makes the proxy request leases.
     fn has_lease(&self) -> bool;
     /// The servers on which the pool may start transactions.
     fn candidates(&self) -> &[Self::Id];
@@ -180,7 +180,11 @@ impl<S: Clone + Ord> Reader<S> {
         request.preference.take_if(|preference| {
             let server = preference.server();
             let is_possible = servers.is_eligible(server) || servers.primary() == Some(server);
+            // A necessary move has its own rules, which include a check of the primary.
+            let is_forced =
+                matches!(preference, Preference::LessLoaded(_)) && self.eligible_standby(servers).is_none();
             !is_possible
+                || is_forced
                 || request.binding == Binding::Pinned
                 || !request.is_fresh && self.standby() == Some(server)
         });

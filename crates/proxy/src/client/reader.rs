@@ -79,7 +79,7 @@ impl Servers for PoolView<'_> {
     }
 
     fn has_lease(&self) -> bool {
-        self.ctx.lease.covers_fresh_read(self.routing.term, self.ctx.pooler.now.get())
+        self.ctx.lease.covers_on_demand(self.routing.term, self.ctx.pooler.now.get())
     }
 
     fn candidates(&self) -> &[Address] {

@@ -53,7 +53,7 @@ impl Client {
             Some(_) | None if routing.primary.is_none() => return false,
             Some(_) | None => routing.term,
         };
-        !self.ctx.lease.covers_fresh_read(term, self.ctx.pooler.now.get())
+        !self.ctx.lease.covers_on_demand(term, self.ctx.pooler.now.get())
     }
 
     /// Keeps the request buffered until a lease arrives or `hold.timeout_s` expires.

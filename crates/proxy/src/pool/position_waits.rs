@@ -41,7 +41,7 @@ impl PositionQueries {
         self.readers.borrow().len()
     }
 
-    pub(super) fn wake_readers(&self) {
+    pub fn wake_readers(&self) {
         self.readers.take().values().for_each(|control| control.give(ClientSignal::Wake));
     }
 }

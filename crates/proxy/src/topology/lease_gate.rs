@@ -21,8 +21,8 @@ pub struct LeaseGate {
     lease: Cell<Lease>,
     /// `None` if nothing grants leases, as outside a cluster and on RDS.
     source: Option<Arc<Leases>>,
-    /// The tick of the last fresh read.
-    fresh_read_at: Cell<Option<Instant>>,
+    /// The last tick in which a client of the read port needed the lease.
+    demanded_at: Cell<Option<Instant>>,
     /// The clients that wait for a lease, by ID.
     waiting: RefCell<BTreeMap<u32, Rc<ClientControl>>>,
     /// The total number of statements that have had to wait.
@@ -35,11 +35,11 @@ impl LeaseGate {
         Self { source, ..Self::default() }
     }
 
-    /// Whether a fresh read may rely on the primary of `term`. Also keeps the lease renewed.
-    pub fn covers_fresh_read(&self, term: u64, tick: Instant) -> bool {
+    /// Whether a client of the read port may rely on the primary of `term`. Also keeps the lease renewed.
+    pub fn covers_on_demand(&self, term: u64, tick: Instant) -> bool {
         let Some(source) = &self.source else { return true };
-        if self.fresh_read_at.replace(Some(tick)) != Some(tick) {
-            source.note_fresh_read();
+        if self.demanded_at.replace(Some(tick)) != Some(tick) {
+            source.note_demand();
         }
         self.covers(term)
     }

@@ -1,4 +1,4 @@
-//! The proxy's read lease, shared by all threads. It is requested only while strict or fresh reads are in use.
+//! The proxy's read lease, shared by all threads. It is requested for strict reads, and on demand for the read port.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use peers::clock;
 use route::lease::{Lease, LeaseGrant, LeaseHolder};
 use tokio::sync::watch;
 
-/// How long after the last fresh read the lease is still renewed.
+/// How long after the last demand the lease is still renewed.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
@@ -16,19 +16,19 @@ pub struct Leases {
     holder: Mutex<LeaseHolder>,
     held: watch::Sender<Lease>,
     wanted: watch::Sender<bool>,
-    fresh_read_at: Mutex<Option<Instant>>,
+    demanded_at: Mutex<Option<Instant>>,
 }
 
 impl Leases {
     /// Starts or stops requesting leases from the primary's agent.
     pub fn update(&self, has_strict_reads: bool) {
-        let fresh_read_at = self.fresh_read_at.lock();
-        let wanted = has_strict_reads || fresh_read_at.is_some_and(|at| at.elapsed() < KEPT_FOR);
+        let demanded_at = self.demanded_at.lock();
+        let wanted = has_strict_reads || demanded_at.is_some_and(|at| at.elapsed() < KEPT_FOR);
         self.wanted.send_if_modified(|was| std::mem::replace(was, wanted) != wanted);
     }
 
-    pub fn note_fresh_read(&self) {
-        *self.fresh_read_at.lock() = Some(Instant::now());
+    pub fn note_demand(&self) {
+        *self.demanded_at.lock() = Some(Instant::now());
         self.update(true);
     }
 

@@ -1,6 +1,6 @@
 //! What readers see when standbys lag: never less than before and, with fresh reads, every acknowledged commit.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use api::routes::Routes;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -9,7 +9,9 @@ use tokio_postgres::Client;
 
 use crate::cluster::{TestCluster, member};
 use crate::follow::NAMES;
-use crate::harness::{Postgres, WAIT_TIMEOUT, connect, raw, refused, run_test, table, wait_until};
+use crate::harness::{
+    Postgres, WAIT_TIMEOUT, connect, raw, refused, run_test, table, wait_until, wait_until_some,
+};
 use crate::reads::connect_with_options;
 
 const FRESH: &str = "-c tanist.fresh_reads=on";
@@ -115,6 +117,27 @@ fn reader_never_goes_back_when_it_has_to_leave_its_standby() {
         counter.read_until_at(&reader, 0, 2).await;
         counter.resume(home).await;
         counter.read_until_at(&reader, home, 2).await;
+    });
+}
+
+#[test]
+fn necessary_move_waits_for_a_lease_and_then_continues_without_one() {
+    run_test(async {
+        let counter = Counter::open("").await;
+        counter.cluster.lease(0, None);
+        let reader = counter.cluster.client(counter.cluster.read).await;
+        assert_ne!(counter.read(&reader).await.1, 0);
+        counter.cluster.announce_leader(4, 0, |routes| {
+            for name in &NAMES[1..] {
+                member(routes, name).maintenance = true;
+            }
+        });
+        let waited = wait_until_some("the reader stays on its standby", async || {
+            let begun = Instant::now();
+            (counter.read(&reader).await.1 == 0).then(|| begun.elapsed())
+        })
+        .await;
+        assert!(waited >= Duration::from_millis(500), "{waited:?}");
     });
 }
 

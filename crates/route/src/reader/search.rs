@@ -49,10 +49,17 @@ pub(super) struct Search<S> {
     /// Positions are comparable only within one term.
     term: u64,
     has_primary: bool,
-    /// When the current stage began: that of finding the goal, or that of waiting for replay.
+    stage: Stage,
+    /// When the current stage began.
     since: Time,
     mark: u64,
-    goal: Option<Goal>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    ConfirmingPrimary,
+    FindingGoal,
+    Replaying(Goal),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -73,28 +80,46 @@ impl<S: Clone + Ord> Search<S> {
         let now = servers.now();
         let mark = positions.mark().saturating_sub(u64::from(on(Mutant::PositionReused)));
         let (term, has_primary) = (servers.term(), servers.primary().is_some());
-        Self { purpose, request, home, began: now, term, has_primary, since: now, mark, goal: None }
+        let stage = Stage::ConfirmingPrimary;
+        Self { purpose, request, home, began: now, term, has_primary, stage, since: now, mark }
     }
 
     pub fn step(&mut self, servers: &impl Servers<Id = S>, positions: &mut Positions<S>) -> Progress<S> {
         let now = servers.now();
         if self.term != servers.term() || self.has_primary != servers.primary().is_some() {
             (self.term, self.has_primary) = (servers.term(), servers.primary().is_some());
-            self.begin_stage(None, positions, now);
+            self.begin_stage(Stage::ConfirmingPrimary, positions, now);
+        }
+        if matches!(self.stage, Stage::ConfirmingPrimary) {
+            if self.needs_lease(servers) && !servers.has_lease() && now.since(self.since) < ANSWER_LIMIT {
+                return Progress::Waiting;
+            }
+            (self.stage, self.since) = (Stage::FindingGoal, now);
         }
         let progress = self.advance(servers, positions, now);
         let needs_primary = matches!(self.purpose, Purpose::Leave | Purpose::Pinned);
         let has_failed = matches!(progress, Progress::Failed(Reason::Lag | Reason::NoPosition));
         let is_expected = now.since(self.began.min(servers.primary_lost_at())) < STRANDED_AFTER;
         if has_failed && needs_primary && !self.has_primary && is_expected {
-            self.begin_stage(None, positions, now);
+            self.begin_stage(Stage::FindingGoal, positions, now);
             return Progress::Waiting;
         }
         progress
     }
 
-    fn begin_stage(&mut self, goal: Option<Goal>, positions: &Positions<S>, now: Time) {
-        (self.goal, self.mark, self.since) = (goal, positions.mark(), now);
+    fn begin_stage(&mut self, stage: Stage, positions: &Positions<S>, now: Time) {
+        (self.stage, self.mark, self.since) = (stage, positions.mark(), now);
+    }
+
+    /// Whether the reader may have seen commits that the routed primary lacks, because the proxy has missed an
+    /// election. The wait for a lease is bounded, since a primary that has lost its standbys can grant none.
+    fn needs_lease(&self, servers: &impl Servers<Id = S>) -> bool {
+        let (Purpose::Leave, Some(primary)) = (self.purpose, servers.primary()) else { return false };
+        match &self.home {
+            Home::Standby(home, _) => home != primary,
+            Home::Lost => true,
+            Home::Nowhere | Home::Primary => false,
+        }
     }
 
     fn advance(
@@ -113,9 +138,9 @@ impl<S: Clone + Ord> Search<S> {
             standbys.iter().for_each(|standby| positions.ask(standby, 0));
             return Progress::Failed(Reason::Lag);
         }
-        if self.goal.is_none() {
+        if matches!(self.stage, Stage::FindingGoal) {
             match self.find_goal(servers, positions, now) {
-                Ok(goal) => self.begin_stage(Some(goal), positions, now),
+                Ok(goal) => self.begin_stage(Stage::Replaying(goal), positions, now),
                 Err(progress) => return progress,
             }
         }
@@ -217,7 +242,7 @@ impl<S: Clone + Ord> Search<S> {
             Home::Standby(_, instance) if self.purpose == Purpose::Pinned => Some(instance),
             _ => None,
         };
-        let Some(goal) = &mut self.goal else { return Progress::Waiting };
+        let Stage::Replaying(goal) = &mut self.stage else { return Progress::Waiting };
         let ready = standbys.iter().filter_map(|standby| {
             let position = positions.get(standby)?;
             let is_usable = !position.is_primary && pinned_to.is_none_or(|own| own == position.instance);
