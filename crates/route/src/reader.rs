@@ -129,7 +129,7 @@ enum Home<S> {
     Lost,
 }
 
-/// The standby connections that the current request may use. The primary is always permitted.
+/// The standby connections that the current request may use.
 #[derive(Clone, Debug)]
 enum Permit<S> {
     None,
@@ -262,9 +262,19 @@ impl<S: Clone + Ord> Reader<S> {
         true
     }
 
+    /// Whether the request may run on this connection to a primary. If not, call [`Reader::begin`] again.
+    #[must_use]
+    pub fn permits_primary(&self, server: &S) -> bool {
+        match &self.permit {
+            Permit::None | Permit::Any => true,
+            Permit::Home => self.standby() == Some(server),
+            Permit::Instance(permitted, _) => permitted == server,
+        }
+    }
+
     /// Records that the request runs on the primary.
     pub fn admit_primary(&mut self) {
-        self.home = Home::Primary;
+        (self.home, self.permit) = (Home::Primary, Permit::None);
         self.surprises = 0;
     }
 
@@ -282,7 +292,7 @@ impl<S: Clone + Ord> Reader<S> {
         self.permit = Permit::None;
         let preferred = request.preference.as_ref().map(Preference::server);
         if preferred.is_some() && preferred == servers.primary() {
-            return Step::Primary(Reason::NoStandby);
+            return self.start(Purpose::Leave, request, servers, positions);
         }
         if matches!(self.home, Home::Nowhere) && !request.is_fresh && request.read_after.is_none() {
             self.permit = Permit::Any;
@@ -299,6 +309,16 @@ impl<S: Clone + Ord> Reader<S> {
         {
             return Step::Primary(Reason::NoStandby);
         }
+        self.start(purpose, request, servers, positions)
+    }
+
+    fn start(
+        &mut self,
+        purpose: Purpose,
+        request: Request<S>,
+        servers: &impl Servers<Id = S>,
+        positions: &mut Positions<S>,
+    ) -> Step<S> {
         self.search = Some(Box::new(Search::new(purpose, request, self.home.clone(), servers, positions)));
         self.resume(servers, positions)
     }

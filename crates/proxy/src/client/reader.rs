@@ -128,6 +128,9 @@ impl Client {
     pub(super) fn route_read(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
         // A client of the target `any` may have inserted a row on the primary.
         if let Some(server) = self.pool.take_reserved_for(&self.session, self.socket.input.filled()) {
+            if let Some(routing) = &mut self.reader {
+                routing.reader.admit_primary();
+            }
             self.link(cx, server)?;
         } else {
             let is_session = self.session.mode() == PoolingMode::Session;
@@ -174,6 +177,9 @@ impl Client {
         let Some(routing) = &mut self.reader else { return true };
         let counters = &self.ctx.counters;
         if server.was_primary {
+            if !routing.reader.permits_primary(&server.address) {
+                return false;
+            }
             routing.reader.admit_primary();
             if routing.is_fresh {
                 count(&counters.fresh_on_primary[routing.reason.unwrap_or(Reason::NoStandby) as usize]);

@@ -24,7 +24,7 @@ pub(super) enum Purpose {
     Pinned,
     /// The client's own standby must reach `tanist.read_after`.
     Stay,
-    /// The client has no eligible standby.
+    /// The client has no eligible standby, or prefers the primary.
     Leave,
     /// The client has read on the primary, and may again.
     Return,
@@ -215,7 +215,7 @@ impl<S: Clone + Ord> Search<S> {
             }
             limit += ANSWER_LIMIT;
         }
-        let is_trusted = servers.has_lease() || !self.request.is_fresh;
+        let is_trusted = !self.request.is_fresh || servers.has_lease();
         let Some(primary) = servers.primary().filter(|_| is_trusted) else {
             return Err(Progress::Failed(Reason::NoPosition));
         };

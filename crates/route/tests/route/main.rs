@@ -10,6 +10,7 @@ mod messages;
 mod pin_policy;
 mod pitfalls;
 mod pool;
+mod reader;
 mod retry;
 mod scheduler;
 mod server;

@@ -73,7 +73,7 @@ metrics! {
     LEASE_VALID = "lease_valid" []
         "1 while the proxy holds a valid read lease. Only while leases are in use.";
     LEASE_WAITS_TOTAL = "lease_waits_total" []
-        "Statements that waited for a read lease. Only while leases are in use.";
+        "Strict and fresh reads that waited for a read lease. Only while leases are in use.";
     FRESH_READS_TOTAL = "fresh_reads_total" [server, reason]
         "Transactions with fresh reads, by server: standby or primary. The reason for the primary is lag, no_standby, no_position or session_mode.";
     POSITION_QUERIES_TOTAL = "position_queries_total" []
