@@ -123,7 +123,7 @@ fn reader_never_goes_back_when_it_has_to_leave_its_standby() {
 #[test]
 fn necessary_move_waits_for_a_lease_and_then_continues_without_one() {
     run_test(async {
-        let counter = Counter::open("").await;
+        let mut counter = Counter::open("").await;
         counter.cluster.lease(0, None);
         let reader = counter.cluster.client(counter.cluster.read).await;
         assert_ne!(counter.read(&reader).await.1, 0);
