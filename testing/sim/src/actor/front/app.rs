@@ -175,7 +175,27 @@ impl World {
         self.after(pause, SimEvent::Front(Box::new(FrontEvent::App(app, number))));
     }
 
-    /// Gives an application a new session after its proxy has crashed.
+    /// Ends all sessions of a proxy, because commits may have been discarded (`Reactor::follow`).
+    pub(super) fn disconnect_apps(&mut self, proxy: usize) {
+        self.mark("front: clients were disconnected after a loss");
+        self.front.proxies[proxy].queue.clear();
+        let mut borrowed = Vec::new();
+        for (id, conn) in &mut self.front.conns {
+            if conn.proxy == proxy && conn.user.take().is_some() {
+                borrowed.push(*id);
+            }
+        }
+        for id in borrowed {
+            self.close_conn(id);
+        }
+        for app in 0..self.front.apps.len() {
+            if self.front.apps[app].proxy == proxy {
+                self.reconnect_app(app);
+            }
+        }
+    }
+
+    /// Gives an application a new session.
     pub(super) fn reconnect_app(&mut self, app: usize) {
         self.finish_operation(app, OpResult::Lost);
         let (proxy, pause, done_at) = {

@@ -161,6 +161,9 @@ impl World {
         if old.has_same_routing(&self.front.proxies[proxy].merged) {
             return;
         }
+        if old.witnessed_loss < self.front.proxies[proxy].merged.witnessed_loss {
+            self.disconnect_apps(proxy);
+        }
         let p = &self.front.proxies[proxy];
         let changed = old.leader != p.merged.leader && p.merged.leader.is_some();
         let (term, leader) = (p.merged.term, p.merged.leader.as_ref().map(|l| l.name.clone()));

@@ -26,7 +26,7 @@ pub enum OpResult {
     Failed(String),
     /// The proxy has closed the session.
     Closed,
-    /// The proxy crashed.
+    /// The proxy crashed, or disconnected its clients because commits may have been discarded.
     Lost,
 }
 
