@@ -5,7 +5,7 @@ use cluster::command::{Change, Kind, MemberState};
 use cluster::epoch::Epoch;
 use cluster::report::ServerState;
 use cluster::state::Phase;
-use cluster::{ClusterState, Durability, NodeId};
+use cluster::{ClusterState, Durability, NodeId, Term};
 use route::routes::{LocalStatus, routes};
 
 use crate::base::network::HostIndex;
@@ -101,12 +101,17 @@ fn check_first_term(world: &World, old: &ClusterState) -> Option<String> {
 /// A primary descends from the epoch's base. Of the commits before a restore, it has exactly those up to the target.
 fn check_primary(world: &World, node: &NodeId) -> Option<String> {
     let (epoch, host) = (world.truth.epoch()?, &world.hosts[*world.host_indexes.get(node)?]);
-    if !descends_from(host, world.observed.epoch_base.as_ref()?) {
+    let base = world.observed.epoch_base.as_ref()?;
+    if !descends_from(host, base) {
         return Some(format!("{node} leads with a directory of an earlier epoch"));
     }
     let target = world.repository.target_of(&epoch.plan.purpose)?.records.iter().filter_map(Record::commits);
     let commits = host.server.wal.records.iter().filter_map(Record::commits);
-    let kept = commits.filter(|write| world.writes[*write as usize].ran_in < epoch.term);
+    let kept = commits.filter(|write| match world.writes[*write as usize].ran_in {
+        // A server that a user has promoted has no term.
+        Term(0) => base.wal.holds(*write),
+        term => term < epoch.term,
+    });
     kept.ne(target).then(|| format!("{node} does not have exactly the commits up to the restore's target"))
 }
 
