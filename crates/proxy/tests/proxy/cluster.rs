@@ -9,6 +9,9 @@ use tokio_postgres::Client;
 use crate::follow::{BroadcastGuard, MockAgents, NAMES, node};
 use crate::harness::{Postgres, THREADS, WAIT_TIMEOUT, connect, free_port, run_proxy_of};
 
+/// `SHOW ROUTES` answers for the console's thread. With this line, it also shows what every other client is routed by.
+pub const ONE_THREAD: &str = "threads = 1";
+
 pub struct TestCluster {
     pub servers: Vec<Postgres>,
     pub write: u16,

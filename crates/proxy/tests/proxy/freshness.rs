@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_postgres::Client;
 
-use crate::cluster::{TestCluster, member};
+use crate::cluster::{ONE_THREAD, TestCluster, member};
 use crate::follow::NAMES;
 use crate::harness::{
     Postgres, WAIT_TIMEOUT, connect, raw, refused, run_test, table, wait_until, wait_until_some,
@@ -235,7 +235,8 @@ fn fresh_reads_are_chosen_by_database_role_or_session() {
 fn fresh_reads_hold_for_pipelines_and_pinned_clients_and_need_a_lease() {
     test_support::require_postgres!(14);
     run_test(async {
-        let mut counter = Counter::open("pool.read_after_timeout_s = 0.3\nhold.timeout_s = 5").await;
+        let lines = format!("{ONE_THREAD}\npool.read_after_timeout_s = 0.3\nhold.timeout_s = 5");
+        let mut counter = Counter::open(&lines).await;
         let (reader, pinned) = (counter.fresh_reader().await, counter.fresh_reader().await);
         // Each attempt that runs on the primary is undone.
         let lock = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_try_advisory_lock(1) END";

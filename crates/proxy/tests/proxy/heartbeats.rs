@@ -4,7 +4,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::cluster::{TestCluster, member};
+use crate::cluster::{ONE_THREAD, TestCluster, member};
 use crate::harness::{WAIT_TIMEOUT, run_test, wait_until};
 
 const HEARTBEAT: &[u8] = b"tanist_proxy.heartbeat\0on\0";
@@ -85,7 +85,7 @@ fn heartbeats_continue_while_the_server_withholds_the_end_of_a_row() {
 #[test]
 fn clients_wait_during_an_election_and_are_refused_in_a_minority_partition() {
     run_test(async {
-        let mut cluster = TestCluster::open("", |_| {}).await;
+        let mut cluster = TestCluster::open(ONE_THREAD, |_| {}).await;
         let (local, console) = (cluster.client(cluster.write).await, cluster.console().await);
         cluster.announce_leader(5, 0, |routes| routes.leader = None);
         wait_until(&console, "SHOW ROUTES", |table| table.find("term", "5", "term").is_some()).await;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tokio_postgres::NoTls;
 
-use crate::cluster::{TestCluster, member};
+use crate::cluster::{ONE_THREAD, TestCluster, member};
 use crate::harness::{
     Postgres, Table, WAIT_TIMEOUT, code_and_message, connect, free_port, refused, run_proxy, run_test, table,
     wait_until, wait_until_some,
@@ -363,7 +363,7 @@ fn reader_finishes_its_transaction_on_a_promoted_standby_then_moves_to_another_s
 #[test]
 fn no_query_reaches_the_primary_of_an_ended_term() {
     run_test(async {
-        let mut cluster = TestCluster::open("", |_| {}).await;
+        let mut cluster = TestCluster::open(ONE_THREAD, |_| {}).await;
         let (open, idle) = (cluster.client(cluster.write).await, cluster.client(cluster.write).await);
         open.batch_execute("CREATE TABLE kept (n int); BEGIN; INSERT INTO kept VALUES (1)").await.unwrap();
         idle.batch_execute("SELECT 'before'").await.unwrap();
