@@ -120,7 +120,8 @@ fn upgrade_is_not_reverted_once_a_member_was_promoted() {
 fn random_scenarios_with_cutovers_pass() {
     let mut epochs = 0;
     // In seed 839, a member is removed during its clone, and another standby then needs one.
-    for seed in (1..21).chain([839]) {
+    // In seed 48768600412, an upgrade is still running when the scenario resets the durability mode.
+    for seed in (1..21).chain([839, 48_768_600_412]) {
         let (plain, option) = if seed % 10 == 0 {
             (sim::generate_with_proxies(seed), " --front")
         } else {

@@ -45,7 +45,12 @@ pub fn with_cutovers(scenario: &str, seed: u64) -> String {
             request(&mut text, &mut rng, agents_may_crash);
         }
     }
-    let whole = format!("expect whole within {HEALTHY_WITHIN}\nexpect rule");
+    let mut whole = format!("expect whole within {HEALTHY_WITHIN}\n");
+    // The return to the first durability mode is refused during a cutover.
+    if let Some(line) = ending.lines().find(|line| line.starts_with("maybe durability")) {
+        let _ = writeln!(whole, "{line}");
+    }
+    whole.push_str("expect rule");
     text + "calm\n" + &ending.replacen("expect rule", &whole, 1)
 }
 
