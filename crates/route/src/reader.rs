@@ -129,7 +129,7 @@ enum Home<S> {
     Lost,
 }
 
-/// The standby connections that the current request may use.
+/// The connections that the current request may use. `None` leaves only the primary.
 #[derive(Clone, Debug)]
 enum Permit<S> {
     None,
