@@ -2,7 +2,12 @@
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
+use cluster::state::Switchover;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use playground::layout::PlannedNode;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_postgres::error::SqlState;
@@ -21,22 +26,29 @@ const NOTIFY: &str = "INSERT INTO sent DEFAULT VALUES RETURNING pg_notify('Jobs 
 struct Listener {
     client: Client,
     received: Arc<Mutex<Vec<i32>>>,
+    /// Why the connection has ended.
+    error: Arc<Mutex<Option<tokio_postgres::Error>>>,
 }
 
 impl Listener {
     async fn connect(url: &str) -> Self {
         let (client, mut connection) = tokio_postgres::connect(url, NoTls).await.unwrap();
         let received = Arc::<Mutex<Vec<i32>>>::default();
-        let all = received.clone();
+        let error = Arc::<Mutex<Option<_>>>::default();
+        let (all, last) = (received.clone(), error.clone());
         tokio::spawn(async move {
-            while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
-                if let AsyncMessage::Notification(notification) = message {
-                    all.lock().unwrap().push(notification.payload().parse().unwrap());
+            while let Some(message) = poll_fn(|cx| connection.poll_message(cx)).await {
+                match message {
+                    Ok(AsyncMessage::Notification(notification)) => {
+                        all.lock().unwrap().push(notification.payload().parse().unwrap());
+                    }
+                    Ok(_) => {}
+                    Err(why) => return *last.lock().unwrap() = Some(why),
                 }
             }
         });
         client.batch_execute("CREATE TABLE sent (id serial); LISTEN \"Jobs \"\"é\"\"\"").await.unwrap();
-        Self { client, received }
+        Self { client, received, error }
     }
 
     async fn has_received_all(&self) -> bool {
@@ -79,7 +91,7 @@ impl PinnedClients {
             }
         };
         tokio::select! { () = compete => {}, () = event => {} }
-        assert!(!listener.client.is_closed());
+        assert!(!listener.client.is_closed(), "the listener was disconnected: {:?}", listener.error.lock());
         wait_until_async(async || listener.has_received_all().await, "every notification, once and in order")
             .await;
         assert!(is_true(&holder, "current_setting('app.role') = 'leader' AND pg_advisory_unlock(-7)").await);
@@ -121,10 +133,7 @@ fn a_session_that_cannot_be_moved_safely_is_disconnected() {
     run_test(async {
         let cluster = TestCluster::begin_behind_proxy("unmoved-sessions").await;
         let (url, target) = (cluster.stage.document().write_url, cluster.standby().await);
-        let direct = url.replace(
-            &format!(":{}", cluster.stage.plan.proxy.unwrap().write),
-            &format!(":{}", target.postgres),
-        );
+        let direct = direct_url(&cluster, &target);
         let (listener, holder, on_target) =
             (Listener::connect(&url).await, client(&url).await, client(&direct).await);
         for client in [&holder, &on_target] {
@@ -154,6 +163,54 @@ fn a_session_that_cannot_be_moved_safely_is_disconnected() {
     });
 }
 
+fn direct_url(cluster: &TestCluster, node: &PlannedNode) -> String {
+    let proxy_port = format!(":{}", cluster.stage.plan.proxy.unwrap().write);
+    cluster.stage.document().write_url.replace(&proxy_port, &format!(":{}", node.postgres))
+}
+
+/// Waits until the backend that `pid` selects is idle, and suspends it.
+async fn suspend_backend(on: &Client, pid: &str) -> Pid {
+    let idle =
+        format!("FROM pg_stat_activity WHERE state = 'idle' AND wait_event = 'ClientRead' AND pid = ({pid})");
+    wait_until_async(async || is_true(on, &format!("count(*) = 1 {idle}")).await, "an idle backend").await;
+    let pid = Pid::from_raw(on.query_one(&format!("SELECT pid {idle}"), &[]).await.unwrap().get(0));
+    kill(pid, Signal::SIGSTOP).unwrap();
+    pid
+}
+
+async fn resume_after(delay_ms: u64, backend: Pid) {
+    let end = Instant::now() + Duration::from_millis(delay_ms);
+    wait_until(|| Instant::now() >= end, "the end of the backend's suspension").await;
+    kill(backend, Signal::SIGCONT).unwrap();
+}
+
+/// Switches over while each step of moving the only listener takes longer than the default grace period allows, as
+/// on a busy host.
+async fn switch_over_slowly(cluster: &TestCluster) {
+    let (source, target, term) = (cluster.leader().await, cluster.standby().await, cluster.term().await);
+    let on_source = client(&direct_url(cluster, &source)).await;
+    let on_target = client(&direct_url(cluster, &target)).await;
+    let lingering = client(&direct_url(cluster, &source)).await;
+    let pid: i32 = lingering.query_one("SELECT pg_backend_pid()", &[]).await.unwrap().get(0);
+    let slow = client(&cluster.stage.document().write_url).await;
+    slow.batch_execute("BEGIN").await.unwrap();
+    start_switchover(cluster, &["--to", target.name.as_str(), "--grace", "30s"]).await;
+
+    let marked = format!("SELECT pid FROM pg_locks WHERE classid = {}", Switchover::MOVE_LOCK.0);
+    let arriving = suspend_backend(&on_target, &marked).await;
+    let leaving = suspend_backend(&on_source, &marked).await;
+    let exiting = suspend_backend(&on_source, &pid.to_string()).await;
+    slow.batch_execute("COMMIT").await.unwrap();
+    wait_until(|| on_source.is_closed(), "the termination of the other clients").await;
+    resume_after(1000, exiting).await;
+    wait_until(|| lingering.is_closed(), "the exit of the last other client").await;
+    resume_after(1000, leaving).await;
+    wait_until(|| kill(leaving, None).is_err(), "the primary's shutdown").await;
+    // The target's periodic repair of Tanist's roles, which commits, falls due in this time.
+    resume_after(2500, arriving).await;
+    cluster.next_term(term).await;
+}
+
 async fn start_switchover(cluster: &TestCluster, flags: &[&str]) {
     let command = [&["switchover", "--no-wait"], flags].concat();
     wait_until(|| try_tanist(cluster, &command).is_ok(), "a standby that is ready").await;
@@ -170,10 +227,7 @@ fn switchover_with_a_longer_grace_period_lets_a_transaction_finish_and_can_be_ca
         let (url, term) = (cluster.stage.document().write_url, cluster.term().await);
         let (listener, slow) = (Listener::connect(&url).await, client(&url).await);
         listener.client.batch_execute(LOCKS).await.unwrap();
-        let marks = format!(
-            "EXISTS (SELECT FROM pg_locks WHERE classid = {})",
-            cluster::state::Switchover::MOVE_LOCK.0
-        );
+        let marks = format!("EXISTS (SELECT FROM pg_locks WHERE classid = {})", Switchover::MOVE_LOCK.0);
         slow.batch_execute("BEGIN").await.unwrap();
         for (setting, flags) in [("", &["--grace", "30s"][..]), ("30s", &[])] {
             tanist(&cluster, &["settings", "set", &format!("switchover_grace_ms={setting}")]);
@@ -188,6 +242,12 @@ fn switchover_with_a_longer_grace_period_lets_a_transaction_finish_and_can_be_ca
         slow.batch_execute("COMMIT").await.unwrap();
         cluster.next_term(term).await;
         wait_until_async(async || listener.has_received_all().await, "both notifications").await;
+
+        cluster.whole().await;
+        switch_over_slowly(&cluster).await;
+        slow.batch_execute(NOTIFY).await.unwrap();
+        listener.client.batch_execute("SELECT 1").await.unwrap();
+        wait_until_async(async || listener.has_received_all().await, "the third notification").await;
         let unlock = "pg_advisory_unlock(-7)";
         assert!(is_true(&listener.client, &format!("{unlock} AND {unlock} AND NOT {unlock}")).await);
 

@@ -33,7 +33,7 @@ def runs_alone(job: Job) -> bool:
     """Whether no other test may run beside this one. Such tests start first, while idle jobs can use the spare time.
 
     The oldest agents get less processor time than current ones, and their guards kill them if they are a second late.
-    The mixed load fills two cores by itself, and a proxy that is half a second late cannot move its sessions.
+    The mixed load fills two cores by itself.
     """
     return job.step == "upgrade" or job.name.startswith("mixed_load::")
 

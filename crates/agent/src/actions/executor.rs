@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 
 use super::archive::track_archived_position;
 use super::context::{ActionContext, cancelled_error, precedes_replacement};
-use super::routing::is_handed_over;
+use super::routing::{grace_ms, is_handed_over};
 use super::{readers, slot_copies};
 use crate::base::{clock, member_server};
 use crate::verification::rebuild_check;
@@ -292,11 +292,12 @@ impl ActionContext {
     /// position.
     async fn hand_over(&self, term: Term) -> Result<()> {
         let held = self.routing.hold(term);
+        let grace = Duration::from_millis(grace_ms(&self.view.state()));
         let drain = async {
             self.routing.drain(term).await;
-            let moving = self.local.lifecycle.quiesce_for_moving_sessions().await?;
+            let moving = self.local.lifecycle.quiesce_for_moving_sessions(grace).await?;
             held.announce_quiesced();
-            self.local.lifecycle.await_moving_sessions().await;
+            self.local.lifecycle.await_moving_sessions(grace).await;
             Some(moving)
         };
         let mut agreed = self.store.watch();
@@ -307,6 +308,7 @@ impl ActionContext {
             }
             moving = drain => moving,
         };
+        let (moving, _no_commits) = moving.unzip();
         let _paused = self.local.archiver.pause_archiver();
         let state = self.view.state();
         let cutover = match &state.cutover {
@@ -375,10 +377,12 @@ impl ActionContext {
         let (what, detail) = ("pre-promote".to_string(), "waiting for moving sessions".to_string());
         let waiting = || self.report_progress(Progress { what, percent: None, detail });
         let have_returned = self.local.lifecycle.await_return(term, waiting).await;
+        let _no_commits = self.local.lifecycle.pause_own_commits();
         self.local.promoter.promote(params, validate).await?;
         // Migrated sessions must repeat their LISTEN commands before the first commit of this term.
-        if have_returned || self.view.state().leadership.target.is_some() {
-            self.local.lifecycle.await_moving_sessions().await;
+        let state = self.view.state();
+        if have_returned || state.leadership.target.is_some() {
+            self.local.lifecycle.await_moving_sessions(Duration::from_millis(grace_ms(&state))).await;
         }
         Ok(())
     }

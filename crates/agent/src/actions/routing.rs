@@ -69,7 +69,8 @@ pub fn is_handed_over(state: &ClusterState, term: Term) -> bool {
         && (state.leadership.target.is_some() || state.is_demoting() || state.is_cutting_over())
 }
 
-fn grace_ms(state: &ClusterState) -> u64 {
+/// The grace period of the pending switchover, or else of the next one.
+pub(super) fn grace_ms(state: &ClusterState) -> u64 {
     state
         .leadership
         .target

@@ -82,6 +82,9 @@ pub struct Instance {
     pub(crate) running_limits: Mutex<Option<StandbyMinimums>>,
     /// Is alive while the result of `refuse_logins` is.
     login_refusal: Mutex<Weak<()>>,
+    /// Is read-locked around the agent's routine commits, and write-locked while a switchover moves sessions.
+    /// A proxy cannot tell such a commit from a notification that its listener has missed.
+    pub(crate) own_commits: Arc<tokio::sync::RwLock<()>>,
     /// How many reloads have been signaled.
     reloads: AtomicU64,
     config: Mutex<ServerConfig>,
@@ -96,6 +99,7 @@ impl Instance {
             running_limits: Mutex::default(),
             shared: Mutex::default(),
             login_refusal: Mutex::default(),
+            own_commits: Arc::default(),
             reloads: AtomicU64::new(0),
             config: Mutex::new(config),
             me: Mutex::default(),

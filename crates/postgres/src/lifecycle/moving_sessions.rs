@@ -11,29 +11,62 @@ use std::time::{Duration, Instant};
 
 use cluster::Term;
 use cluster::state::Switchover;
+use tokio::sync::OwnedRwLockWriteGuard;
 use tokio::time::{sleep, timeout};
 use wal::control_file::ControlFile;
 
 use super::start_stop::{Lifecycle, MovingSessions};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::instance::POLL;
 
-/// How long to wait without any session finishing. `WAIT_LIMIT` caps the total wait.
-const STALL_LIMIT: Duration = Duration::from_millis(500);
-const WAIT_LIMIT: Duration = Duration::from_secs(2);
-/// Replace the two limits while a restarted server waits for the sessions, each of which must log in.
-const RETURN_STALL_LIMIT: Duration = Duration::from_secs(2);
-const RETURN_LIMIT: Duration = Duration::from_secs(5);
 const OLDEST_XID: &str = "SELECT txid_snapshot_xmin(txid_current_snapshot()) % 4294967296";
 
+/// The limits of one wait for sessions.
+#[derive(Debug, Clone, Copy)]
+struct Limits {
+    /// How long to wait without any session finishing.
+    stall: Duration,
+    total: Duration,
+}
+
+impl Limits {
+    /// For a restarted server, to which each session must log in.
+    const RETURN: Self = Self { stall: Duration::from_secs(2), total: Duration::from_secs(5) };
+
+    /// An operator who extends the grace period accepts a longer pause to spare clients, so a busy host gets
+    /// more time here too. The three waits of a switchover must still fit the proxies' hold time.
+    fn for_grace(grace: Duration) -> Self {
+        let stall = (grace / 2).clamp(Duration::from_millis(500), Duration::from_secs(4));
+        Self { stall, total: stall.max(Duration::from_secs(2)) }
+    }
+}
+
+/// The agent's routine work commits nothing until this value is dropped.
+#[derive(Debug)]
+pub struct CommitPause {
+    _lock: OwnedRwLockWriteGuard<()>,
+}
+
 impl Lifecycle {
-    /// If proxies are moving sessions to the next primary, terminates all other clients.
+    /// Pauses the agent's routine commits before a promotion. Returns `None` if one is running, because a
+    /// promotion must not wait.
+    #[must_use]
+    pub fn pause_own_commits(&self) -> Option<CommitPause> {
+        let lock = self.pg.own_commits.clone().try_write_owned().ok()?;
+        Some(CommitPause { _lock: lock })
+    }
+
+    /// If proxies are moving sessions to the next primary, terminates all other clients and pauses the
+    /// agent's routine commits.
     ///
     /// During the shutdown, those clients could otherwise acquire a moving session's lock, or notify a
     /// listener that has exited. A client that reconnects afterward cannot get the lock, because the
     /// postmaster signals the newest backend first (`SignalChildren`).
-    pub async fn quiesce_for_moving_sessions(&self) -> Option<MovingSessions> {
-        let marked = marked_sessions();
+    pub async fn quiesce_for_moving_sessions(
+        &self,
+        grace: Duration,
+    ) -> Option<(MovingSessions, CommitPause)> {
+        let (marked, limits) = (marked_sessions(), Limits::for_grace(grace));
         let others = format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) \
              WHERE backend_type IN ('client backend', 'autovacuum worker') AND pid NOT IN ({marked}) \
@@ -42,15 +75,23 @@ impl Lifecycle {
         let quiesce = async {
             let sql = self.pg.shared_sql().await?;
             let count = sql.rows("list moving sessions", &marked).await?.len();
-            if count == 0 || !self.await_no_rows(&others, STALL_LIMIT).await? {
+            if count == 0 {
                 return Result::Ok(None);
             }
+            let pause = CommitPause { _lock: self.pg.own_commits.clone().write_owned().await };
+            self.await_no_rows("end the other clients", &others, limits.stall).await?;
             // In older versions, a backend that is terminated directly after its commit does not wake the listeners.
             sql.rows("wake the listeners", "NOTIFY tanist").await?;
             let oldest_xid = sql.value("report its oldest transaction", OLDEST_XID).await?.parse().ok();
-            Ok(oldest_xid.map(|oldest_xid| MovingSessions { count, oldest_xid }))
+            Ok(oldest_xid.map(|oldest_xid| (MovingSessions { count, oldest_xid }, pause)))
         };
-        timeout(WAIT_LIMIT, quiesce).await.ok()?.ok()?
+        match within(limits.total, quiesce).await {
+            Ok(moving) => moving,
+            Err(why) => {
+                tracing::warn!(%why, "could not quiesce the primary; any moving sessions will be disconnected");
+                None
+            }
+        }
     }
 
     /// After a clean shutdown, lets the sessions return before a promotion in `term`, unless they may have missed a
@@ -76,38 +117,47 @@ impl Lifecycle {
             sql.rows("take an advisory lock", &format!("SELECT pg_try_advisory_lock_shared{keys:?}")).await?;
             let missing =
                 format!("SELECT generate_series(count(*) + 1, {count}) FROM ({}) s", marked_sessions());
-            self.await_no_rows(&missing, RETURN_STALL_LIMIT).await
+            self.await_no_rows("see the sessions return", &missing, Limits::RETURN.stall).await
         };
-        if !matches!(timeout(RETURN_LIMIT, returned).await, Ok(Ok(true))) {
-            tracing::warn!("promoting the server although not all moving sessions have returned");
+        if let Err(why) = within(Limits::RETURN.total, returned).await {
+            tracing::warn!(%why, "promoting the server although not all moving sessions have returned");
         }
         true
     }
 
     /// Waits until the proxies have released the advisory locks that mark sessions being moved.
-    pub async fn await_moving_sessions(&self) {
-        if !matches!(
-            timeout(WAIT_LIMIT, self.await_no_rows(&marked_sessions(), STALL_LIMIT)).await,
-            Ok(Ok(true))
-        ) {
-            tracing::warn!("continuing the switchover without confirmation that all sessions were moved");
+    pub async fn await_moving_sessions(&self, grace: Duration) {
+        let (marked, limits) = (marked_sessions(), Limits::for_grace(grace));
+        let moved = self.await_no_rows("release the moving sessions", &marked, limits.stall);
+        if let Err(why) = within(limits.total, moved).await {
+            tracing::warn!(%why, "continuing the switchover without confirmation that all sessions were moved");
         }
     }
 
-    /// Repeats a query until it returns no rows. Returns false if the row count stops falling for
-    /// `stall_limit`.
-    async fn await_no_rows(&self, query: &str, stall_limit: Duration) -> Result<bool> {
-        let (sql, mut fewest, mut advanced) = (self.pg.shared_sql().await?, usize::MAX, Instant::now());
-        while advanced.elapsed() < stall_limit {
-            match sql.rows("list sessions", query).await?.len() {
-                0 => return Ok(true),
+    /// Repeats a query until it returns no rows. Fails if the row count stops falling for `limit`.
+    async fn await_no_rows(&self, what: &'static str, query: &str, limit: Duration) -> Result<()> {
+        let (sql, began) = (self.pg.shared_sql().await?, Instant::now());
+        let (mut fewest, mut advanced) = (usize::MAX, began);
+        loop {
+            // Only a query that starts after the limit shows a stall, because this agent may be the one that is late.
+            let is_overdue = advanced.elapsed() >= limit;
+            match sql.rows(what, query).await?.len() {
+                0 => break,
                 count if count < fewest => (fewest, advanced) = (count, Instant::now()),
+                _ if is_overdue => return Err(Error::Hung { what, limit }),
                 _ => {}
             }
             sleep(POLL).await;
         }
-        Ok(false)
+        if fewest != usize::MAX {
+            tracing::info!(ms = began.elapsed().as_millis(), "waited for PostgreSQL to {what}");
+        }
+        Ok(())
     }
+}
+
+async fn within<T>(limit: Duration, wait: impl Future<Output = Result<T>>) -> Result<T> {
+    timeout(limit, wait).await.unwrap_or(Err(Error::Hung { what: "let the sessions move", limit }))
 }
 
 fn marked_sessions() -> String {

@@ -37,6 +37,7 @@ impl Instance {
 
     /// Makes the primary flush its WAL, including any asynchronous commits, and returns the position.
     pub async fn flush_wal(&self) -> Result<Lsn> {
+        let _committing = self.own_commits.read().await;
         self.sql().await?.rows("flush its WAL", "SELECT pg_logical_emit_message(true, 'tanist', '')").await?;
         self.data_position().await
     }

@@ -76,6 +76,7 @@ impl SyncStandbys {
 
     /// Writes a WAL record, waits up to `limit` for the rule's quorum to flush it, and returns its end.
     pub async fn barrier(&self, rule: &SyncRule, limit: Duration) -> Result<Lsn> {
+        let _committing = self.pg.own_commits.read().await;
         replicate_record(&self.pg.sql().await?, rule, limit).await
     }
 

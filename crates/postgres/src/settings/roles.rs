@@ -125,8 +125,9 @@ impl Roles {
     }
 
     /// On a primary, restores Tanist's roles, their privileges and the `postgres` database if they were
-    /// changed.
+    /// changed. Does nothing while sessions move.
     pub async fn repair_objects(&self) -> Result<()> {
+        let Ok(_committing) = self.pg.own_commits.try_read() else { return Ok(()) };
         let mut kept = self.pg.maintenance.lock().await;
         let sql = match kept.take().filter(|sql| !sql.is_closed()) {
             Some(sql) => sql,

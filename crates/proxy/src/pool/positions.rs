@@ -72,7 +72,9 @@ async fn run(ctx: Rc<PoolContext>, address: Rc<str>, task: Rc<Task>) {
     {
         let is_primary = ctx.routing.borrow().primary.as_ref() == Some(&link.address);
         let needs_flush = is_primary && queries.known.borrow().needs_flush();
-        if needs_flush && flushed_at.is_none_or(|at| at.elapsed() >= FLUSH_INTERVAL) {
+        // A commit on a quiesced primary would disconnect the listeners that are being moved.
+        let is_quiesced = ctx.routing.borrow().handover.as_ref().is_some_and(|handover| handover.quiesced);
+        if needs_flush && !is_quiesced && flushed_at.is_none_or(|at| at.elapsed() >= FLUSH_INTERVAL) {
             queries.known.borrow_mut().begin_flush();
             flushed_at = Some(Instant::now());
             link.query(FLUSH).await;

@@ -88,7 +88,9 @@ async fn run_session(
         synchronous_commit: text(row, "synchronous_commit").map(String::from),
         warnings: wraparound_warning(row).into_iter().chain(read_only_warning(row)).collect(),
     });
-    if commit || read(row, "age") >= Some(STOP_AGE) {
+    if (commit || read(row, "age") >= Some(STOP_AGE))
+        && let Ok(_committing) = pg.own_commits.try_read()
+    {
         sql.run("commit", COMMIT).await?;
     }
     // A read-only default or a lack of connection slots blocks applications but not this session, so check

@@ -71,9 +71,9 @@ metrics! {
     HELD_BYTES = "held_bytes" []
         "Total size of the statements waiting for a server connection.";
     LEASE_VALID = "lease_valid" []
-        "1 while the proxy holds a valid read lease. Only while leases are in use.";
+        "1 while the proxy holds a valid read lease. Only with strict reads, or for ten minutes after the read port needed a lease.";
     LEASE_WAITS_TOTAL = "lease_waits_total" []
-        "Strict and fresh reads that waited for a read lease. Only while leases are in use.";
+        "Strict and fresh reads that waited for a read lease. Only with strict reads, or for ten minutes after the read port needed a lease.";
     FRESH_READS_TOTAL = "fresh_reads_total" [server, reason]
         "Transactions with fresh reads, by server: standby or primary. The reason for the primary is lag, no_standby, no_position or session_mode.";
     POSITION_QUERIES_TOTAL = "position_queries_total" []
