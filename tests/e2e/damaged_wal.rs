@@ -122,8 +122,21 @@ async fn lost_segment_is_missed_after_a_restart(cluster: &TestCluster) {
     assert_eq!(local_sql(cluster, &one, "SELECT DISTINCT note FROM orders"), "updated");
 }
 
+/// Waits for the checkpoint that the agent requests shortly after its last promotion.
+async fn wait_for_first_checkpoint(cluster: &TestCluster, primary: &PlannedNode) {
+    let path = cluster.stage.plan.node_dir(primary).join("tanist.log");
+    let is_done = || {
+        let log = std::fs::read_to_string(&path).unwrap();
+        let (_, since_promotion) = log.rsplit_once("started action=Promote").unwrap();
+        since_promotion.contains("done action=Checkpoint")
+    };
+    wait_until(is_done, "the first checkpoint").await;
+}
+
 async fn loss_needs_a_request(cluster: &TestCluster) {
     let [primary, one, other] = roles(cluster).await;
+    // After a later checkpoint, the primary would recover without the damaged record, and lose nothing.
+    wait_for_first_checkpoint(cluster, &primary).await;
     let held = [&one, &other].map(|standby| hold_back(cluster, &primary, standby));
     // The message completes the marker's page. The primary would otherwise write it again, which undoes the damage.
     let insert = "SET synchronous_commit = local; INSERT INTO orders VALUES ('third' || '-marker'), ('last'); \
