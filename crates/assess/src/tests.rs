@@ -167,6 +167,25 @@ fn failover_readiness_is_unknown_if_the_primary_reports_an_error() {
 }
 
 #[test]
+fn wait_for_a_rebuild_is_explained_with_the_way_around_it() {
+    let (mut state, mut reports) = healthy();
+    state.members.get_mut(&id("n2").node).unwrap().state = MemberState::Clone;
+    state.leadership.phase = Phase::Elected;
+    let problem = |state: &ClusterState, reports: &Reports, code: &str| {
+        status(state, reports, None).problems.into_iter().find(|p| p.code == code).unwrap()
+    };
+    assert!(problem(&state, &reports, "TAN0610").what.ends_with("is being promoted"), "n3 replies");
+    reports.get_mut(&id("n1").node).unwrap().0.leading.as_mut().unwrap().standbys.clear();
+    let opening = problem(&state, &reports, "TAN0610");
+    assert!(opening.what.ends_with("waits for the rebuild of n2"), "{opening:?}");
+    assert!(opening.advice.contains("durability=quorum-relaxed"), "{opening:?}");
+    state.leadership.phase = Phase::Open;
+    assert_eq!(problem(&state, &reports, "TAN0626").advice, opening.advice);
+    reports.remove(&id("n3").node);
+    assert!(problem(&state, &reports, "TAN0626").advice.starts_with("bring one of these standbys back"));
+}
+
+#[test]
 fn primary_without_acknowledging_standbys_is_not_writable() {
     let code = |s: &Status| s.problems.iter().find(|p| !p.from_doctor).map(|p| p.code.clone());
     let well = assessed(&[("n2", 900), ("n3", 9_000)]);

@@ -17,6 +17,8 @@ const BRING_STANDBY_BACK: &str =
     "bring a standby back online or add one; it becomes synchronous automatically";
 const RELAX: &str = "bring the standby back online, or commit without it: run 'tanist settings set \
     durability=quorum-relaxed', which requires a majority of the members";
+const RELAX_DURING_REBUILD: &str = "wait for the rebuild, or commit without a standby: run 'tanist settings set \
+    durability=quorum-relaxed', and set it back to quorum afterward";
 const WITHIN_ZONE: &str = "bring a standby in another zone back online, or commit within this zone, which loses \
     nothing: run 'tanist settings set across_zones=false'";
 
@@ -36,6 +38,10 @@ pub(super) fn not_writable(observed: &Observed<'_>, status: &Status) -> Vec<Prob
             "no action is needed: it is rolled back if the pause exceeds {limit}; 'tanist operation list' shows its progress"
         );
         return vec![Problem::new("TAN0610", what, advice)];
+    }
+    if let Some(names) = awaited_rebuilds(observed).filter(|_| minority(&status.members).is_none()) {
+        let what = format!("the cluster is not writable: the new primary waits for the rebuild of {names}");
+        return vec![Problem::new("TAN0610", what, RELAX_DURING_REBUILD)];
     }
     let what = unwritable_reason(state, leader_heard, &status.members);
     let advice = if state.leadership.phase == Phase::Elected && waits_for_another_zone(observed) {
@@ -194,6 +200,22 @@ fn depends_on_one_standby(state: &ClusterState) -> bool {
     state.settings.durability == Durability::Quorum && copies.count() == 2
 }
 
+/// The synchronous standbys that are being rebuilt, if commits wait for them and there is no better remedy: no other
+/// standby can be started, or can acknowledge within the primary's zone.
+fn awaited_rebuilds(observed: &Observed<'_>) -> Option<String> {
+    let state = observed.state;
+    let standbys = state.newest_rule()?.rule.standbys();
+    let is_waiting = missing_acknowledgements(state, observed.primary()?.leading.as_ref()?).is_some();
+    let is_one_away = standbys.iter().any(|id| observed.fresh(&id.node).is_none());
+    let is_strict = state.settings.durability == Durability::Quorum;
+    if !is_strict || !is_waiting || is_one_away || waits_for_another_zone(observed) {
+        return None;
+    }
+    let is_rebuilt = |id: &&MemberId| state.member(id).is_some_and(|m| m.state == MemberState::Clone);
+    let names = standbys.iter().filter(is_rebuilt).map(|id| &id.node).join(", ");
+    (!names.is_empty()).then_some(names)
+}
+
 /// Whether the only standbys that are left may not acknowledge commits, because they are in the primary's zone.
 fn waits_for_another_zone(observed: &Observed<'_>) -> bool {
     let (state, Some(primary)) = (observed.state, observed.primary()) else { return false };
@@ -207,7 +229,9 @@ fn waits_for_another_zone(observed: &Observed<'_>) -> bool {
 fn stall(observed: &Observed<'_>, leads: &LeaderReport) -> Option<Problem> {
     let (state, stalls) = (observed.state, observed.stalls);
     let silent = missing_acknowledgements(state, leads).map(|what| {
-        let advice = if depends_on_one_standby(state) {
+        let advice = if awaited_rebuilds(observed).is_some() {
+            RELAX_DURING_REBUILD
+        } else if depends_on_one_standby(state) {
             RELAX
         } else if waits_for_another_zone(observed) {
             WITHIN_ZONE
