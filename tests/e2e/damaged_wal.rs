@@ -124,9 +124,8 @@ async fn lost_segment_is_missed_after_a_restart(cluster: &TestCluster) {
 
 /// Waits for the checkpoint that the agent requests shortly after its last promotion.
 async fn wait_for_first_checkpoint(cluster: &TestCluster, primary: &PlannedNode) {
-    let path = cluster.stage.plan.node_dir(primary).join("tanist.log");
     let is_done = || {
-        let log = std::fs::read_to_string(&path).unwrap();
+        let log = cluster.agent_log(primary);
         let (_, since_promotion) = log.rsplit_once("started action=Promote").unwrap();
         since_promotion.contains("done action=Checkpoint")
     };

@@ -240,6 +240,10 @@ impl TestCluster {
         let _: CommandOutcome = self.stage.client().send("POST", &path, &()).await.unwrap();
     }
 
+    pub fn agent_log(&self, node: &PlannedNode) -> String {
+        std::fs::read_to_string(self.stage.plan.node_dir(node).join("tanist.log")).unwrap()
+    }
+
     /// The revision of the cluster state.
     pub async fn revision(&self) -> u64 {
         self.wait_until("a status", |s| s.term > 0).await.revision

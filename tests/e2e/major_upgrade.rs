@@ -394,11 +394,7 @@ fn soak_standby_that_lacks_one_update_is_cloned_although_the_old_programs_are_go
         fs::remove_file(old).unwrap();
         cluster.stage.start(&absent).unwrap();
         stock.check(&cluster, &new, Some(&absent)).await;
-        assert!(
-            fs::read_to_string(cluster.stage.plan.node_dir(&absent).join("tanist.log"))
-                .unwrap()
-                .contains("TAN1104")
-        );
+        assert!(cluster.agent_log(&absent).contains("TAN1104"));
         cluster.load = Some(TestCluster::load(&cluster.stage.document().write_url, 200));
         fail_over_and_end(cluster).await;
     });

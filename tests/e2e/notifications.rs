@@ -56,7 +56,7 @@ fn killed_primary_and_lost_majority_are_reported_although_the_sender_dies() {
         fault::kill_node(&cluster.stage, first);
         receiver.wait_until("event", "failover from n1", began).await;
         assert_eq!(receiver.wait_until("problem", "n1 is unreachable", began).await, "n2");
-        let log = fs::read_to_string(cluster.stage.plan.node_dir(third).join("tanist.log")).unwrap();
+        let log = cluster.agent_log(third);
         assert!(log.contains("failover from n1 to n") && !log.contains("Recruit {"), "{log}");
 
         let began = Instant::now();

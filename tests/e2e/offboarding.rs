@@ -49,8 +49,7 @@ fn termination_disconnects_exactly_the_clients_that_could_not_log_in_again() {
         terminate().await;
         assert!(refusal(&thief).await.contains("TAN0858"));
         owner.batch_execute("SELECT 1").await.unwrap();
-        let log =
-            || std::fs::read_to_string(cluster.stage.plan.node_dir(&standby).join("tanist.log")).unwrap();
+        let log = || cluster.agent_log(&standby);
         for words in [["connection authorized", "scram-sha-256"], ["disconnection", "Café app"]] {
             let is_entry =
                 |line: &str| line.contains(address) && words.iter().all(|word| line.contains(word));

@@ -1,7 +1,5 @@
 //! The cluster-wide settings of the members' own proxies.
 
-use std::fs;
-
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -106,7 +104,7 @@ async fn assert_secret_is_not_exposed(cluster: &TestCluster, secret: &str) {
         }
     }
     for node in &cluster.stage.plan.nodes {
-        let log = fs::read_to_string(cluster.stage.plan.node_dir(node).join("tanist.log")).unwrap();
+        let log = cluster.agent_log(node);
         assert!(!log.contains(secret), "{log}");
     }
 }

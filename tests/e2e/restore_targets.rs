@@ -123,7 +123,7 @@ fn soak_paused_restore_keeps_its_copy_when_its_member_is_killed() {
         json(conclude(&cluster, "--resume"));
         insert(&cluster, 3).await;
         wait_until_rows(&cluster, "1 3").await;
-        let log = fs::read_to_string(cluster.stage.plan.node_dir(&source).join("tanist.log")).unwrap();
+        let log = cluster.agent_log(&source);
         assert_eq!(log.matches("the restore has reached its target").count(), 1);
         wait_until_continuous(&cluster).await;
         let host = Host::new(&cluster.stage.plan, "copy");

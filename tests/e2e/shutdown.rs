@@ -22,10 +22,6 @@ async fn wait_until_stopped(cluster: &TestCluster, node: &PlannedNode) {
     wait_until(|| cluster.stage.pids(node).guard.is_none(), "the guard to end").await;
 }
 
-fn log(cluster: &TestCluster, node: &PlannedNode) -> String {
-    fs::read_to_string(cluster.stage.plan.node_dir(node).join("tanist.log")).unwrap()
-}
-
 fn is_shut_down_cleanly(cluster: &TestCluster, node: &PlannedNode) -> bool {
     let pgdata = cluster.stage.plan.node_dir(node).join("pgdata");
     wal::clean_shutdown(&pgdata).unwrap().is_some()
@@ -87,7 +83,7 @@ fn primary_stops_without_a_switchover_if_all_members_stop_or_failover_is_paused(
             wait_until_stopped(&cluster, node).await;
         }
         for stall in ["switchover makes no progress", "shutdown has stalled"] {
-            assert!(!log(&cluster, &primary).contains(stall), "{}", log(&cluster, &primary));
+            assert!(!cluster.agent_log(&primary).contains(stall), "{}", cluster.agent_log(&primary));
         }
         nodes.iter().for_each(|node| cluster.stage.start(node).unwrap());
         cluster.whole().await;
@@ -96,7 +92,7 @@ fn primary_stops_without_a_switchover_if_all_members_stop_or_failover_is_paused(
         tanist(&cluster, &["pause"]);
         terminate(&cluster, &primary);
         wait_until_stopped(&cluster, &primary).await;
-        assert!(log(&cluster, &primary).contains("ready to stop: failover is paused"));
+        assert!(cluster.agent_log(&primary).contains("ready to stop: failover is paused"));
         tanist(&cluster, &["resume"]);
         cluster.stage.start(&primary).unwrap();
         cluster.end().await;
@@ -119,6 +115,6 @@ fn slow_shutdown_checkpoint_is_not_killed_at_the_guard_deadline() {
         wait_until(|| ended.elapsed() > deadline + Duration::from_secs(1), "the deadline to pass").await;
         kill(checkpointer, Signal::SIGCONT).unwrap();
         wait_until_stopped(&cluster, &primary).await;
-        assert!(is_shut_down_cleanly(&cluster, &primary), "{}", log(&cluster, &primary));
+        assert!(is_shut_down_cleanly(&cluster, &primary), "{}", cluster.agent_log(&primary));
     });
 }

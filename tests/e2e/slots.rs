@@ -198,7 +198,7 @@ async fn check_synchronized_slot(cluster: &TestCluster) {
     ask("CHECKPOINT");
     cluster.hand_over().await;
     wait_until(|| has_copy(cluster, &first), "a copy on the former primary").await;
-    let log = std::fs::read_to_string(cluster.stage.plan.node_dir(&first).join("tanist.log")).unwrap();
+    let log = cluster.agent_log(&first);
     assert!(log.contains("\"tanist_leftover_1\" already exists"), "the second duplicate did not fail");
     let leader = cluster.leader().await;
     local_sql(cluster, &leader, "SELECT pg_drop_replication_slot('tanist_leftover_1')");

@@ -35,7 +35,7 @@ fn switchover_waits_for_sessions_that_exit_slowly() {
             drop(session);
         }
         assert!(switchover.wait().unwrap().success());
-        let log = fs::read_to_string(cluster.stage.plan.node_dir(&primary).join("tanist.log")).unwrap();
+        let log = cluster.agent_log(&primary);
         assert!(!log.contains("shutdown has stalled"), "{log}");
         let history = tanist(&cluster, &["history"]).to_lowercase();
         assert!(history.contains("switchover") && !history.contains("failover"), "{history}");

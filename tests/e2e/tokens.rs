@@ -93,7 +93,7 @@ fn a_token_permits_its_role_until_it_is_revoked_and_is_named_in_the_records() {
         assert_eq!(status("GET /v1/tokens", &brief), 200);
         wait_until(|| status("GET /v1/tokens", &brief) == 401, "the expiry").await;
 
-        let log = std::fs::read_to_string(cluster.stage.plan.node_dir(&node).join("tanist.log")).unwrap();
+        let log = cluster.agent_log(&node);
         let records =
             log + &tanist(&cluster, &["history", "--verbose"]) + &tanist(&cluster, &["token", "list"]);
         for expected in

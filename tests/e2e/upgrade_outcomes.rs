@@ -163,7 +163,7 @@ fn planned_shutdown_disconnects_a_consumer_that_has_stopped_reading() {
         let blocked = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'WalSenderWriteData'";
         wait_until(|| sql(&cluster, &primary, blocked) == "1", "the socket to fill").await;
         tanist(&cluster, &["restart"]);
-        let log = fs::read_to_string(cluster.stage.plan.node_dir(&primary).join("tanist.log")).unwrap();
+        let log = cluster.agent_log(&primary);
         assert!(log.contains("disconnecting a logical") && !log.contains("shutdown has stalled"), "{log}");
     });
 }

@@ -92,7 +92,7 @@ fn lagging_standby_fetches_wal_from_the_witness_and_is_promoted() {
         fault::heal(&cluster.stage, &standby).unwrap();
         cluster.next_term(term).await;
         assert_eq!(cluster.leader().await.name, standby.name);
-        let log = std::fs::read_to_string(cluster.stage.plan.node_dir(&standby).join("tanist.log")).unwrap();
+        let log = cluster.agent_log(&standby);
         let fetched = log.lines().any(|l| l.contains("FastForward") && l.contains("done"));
         assert!(fetched, "it led without having fetched anything");
         cluster.stage.start(&leader).unwrap();

@@ -165,7 +165,7 @@ fn warm_target_reads_no_table_files_and_writes_its_dirty_buffers_before_the_swit
         tanist(&cluster, &["restart", primary.name.as_str()]);
         cluster.whole().await;
         tanist(&cluster, &["switchover", "--to", primary.name.as_str()]);
-        let log = std::fs::read_to_string(cluster.stage.plan.node_dir(&target).join("tanist.log")).unwrap();
+        let log = cluster.agent_log(&target);
         assert!([15, 16].iter().any(|mb| log.contains(&format!("loaded {mb} MB on"))), "{log}");
         end_without_client_errors(cluster).await;
     });

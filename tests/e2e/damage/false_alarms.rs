@@ -1,7 +1,6 @@
 //! Scheduled verifications find nothing in an intact cluster, whatever it does meanwhile.
 
 use std::collections::BTreeMap;
-use std::fs;
 
 use api::status::{Activity, MemberStatus};
 use api::verification::Verification;
@@ -119,7 +118,7 @@ async fn compare_pages(name: &str, pages: u64, failovers: u64) {
 /// A later verification may withdraw a verdict, but the log keeps it.
 fn assert_no_alarm(cluster: &TestCluster) {
     for node in cluster.stage.plan.data_nodes() {
-        let log = fs::read_to_string(cluster.stage.plan.node_dir(node).join("tanist.log")).unwrap();
+        let log = cluster.agent_log(node);
         let alarm = log.lines().find(|line| line.contains("TAN120"));
         assert_eq!(alarm, None, "on {}", node.name);
     }
