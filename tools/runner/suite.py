@@ -11,11 +11,13 @@ from pathlib import Path
 from jobs import Job, Priority
 
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", "target"))
-WRAPPER = "tools/rustc-optimize" if os.environ.get("OPTIMIZE") == "1" else "tools/rustc-lint-aws"
+OPTIMIZE = os.environ.get("OPTIMIZE") == "1"
+WRAPPER = "tools/rustc-optimize" if OPTIMIZE else "tools/rustc-lint-aws"
+CONFIG = ".cargo/optimized-test-build.toml" if OPTIMIZE else ".cargo/test-build.toml"
 # One set of packages, so that every dependency is compiled once.
 PACKAGES = (
-    "--locked --workspace --exclude sim --exclude model{features} --config .cargo/test-build.toml"
-    f""" --config 'build.rustc-workspace-wrapper="{WRAPPER}"'"""
+    "--locked --workspace --exclude sim --exclude model{features}"
+    f""" --config {CONFIG} --config 'build.rustc-workspace-wrapper="{WRAPPER}"'"""
     # The tests of `route` compute for minutes. Level 1 would reuse the unoptimized generic code of other crates.
     " --config profile.dev.package.route.opt-level=2 --config profile.dev.package.wire.opt-level=2"
 )

@@ -21,3 +21,6 @@ pub use fault::Fault;
 pub use net::is_loopback;
 pub use process::last_lines;
 pub use user::{DEFAULT_SERVER_USER, RunAs};
+
+/// Defined here because the optimized test build keeps the debug assertions of this crate.
+pub const IS_DEBUG_BUILD: bool = cfg!(debug_assertions);

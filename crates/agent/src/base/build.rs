@@ -13,7 +13,7 @@ pub const NEXT: &str = "tanist-next";
 const REPORT_BYTES: usize = 2048;
 
 static IS_NEXT: LazyLock<bool> = LazyLock::new(|| {
-    let own = cfg!(debug_assertions).then(std::env::current_exe);
+    let own = os::IS_DEBUG_BUILD.then(std::env::current_exe);
     own.is_some_and(|path| path.is_ok_and(|p| p.file_name().is_some_and(|name| name == NEXT)))
 });
 
