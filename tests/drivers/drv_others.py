@@ -82,6 +82,7 @@ def psycopg2_cancel_and_notify():
         raise AssertionError("not cancelled")
     except psycopg2.errors.QueryCanceled:
         pass
+    timer.join()
     cursor.execute("listen drv2")
     other = psycopg2.connect(suite.url)
     other.autocommit = True

@@ -5,7 +5,8 @@
 One line a check; a difference is shown with both transcripts. `--split` cuts
 short scripts at every byte, `--storm` adds crowds: idle clients, slow readers,
 cancels by the hundred. Needs a PostgreSQL that believes `postgres` without a
-password, as it writes tables into its database `postgres`.
+password, as it writes tables into its database `postgres`. It must run on this
+host, with no other clients.
 """
 
 import argparse
@@ -14,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import rawmore
 import rawstart
+from rawwatch import Watch
 from rawwire import Q, Raw, connect
 from scripts import BROKEN, COPY, EXTENDED, SIMPLE
 
@@ -28,21 +30,31 @@ def address(text):
     return (host, int(port))
 
 
-def play(target, script, counts=None, pieces=None):
-    """The transcript, one list for each stretch."""
+def play(target, script, answers, pieces=None):
+    """The transcript, one list for each stretch. `answers` reads those to the stretch with the given index."""
     raw = connect(target)
     out = [[m for m in raw.hello if m[0] in "RZE"]]
     for i, stretch in enumerate(script):
-        count = counts[i + 1] if counts else None
         for piece in pieces(stretch) if pieces else [stretch]:
             raw.send(piece)
             if pieces:
-                raw.fill(0.002) if counts else None
-        out.append(raw.listen(count, quiet=0.15 if counts else 0.3))
+                raw.fill(0.002)
+        out.append(answers(raw, i))
         if raw.ended:
             break
     raw.close()
     return out
+
+
+def record(args, script):
+    """PostgreSQL's transcript."""
+    return play(args.direct, script, lambda raw, _: args.watch.answers(raw))
+
+
+def replay(proxy, script, direct, pieces=None):
+    """The proxy's transcript. After each stretch, it waits for as many messages as PostgreSQL sent."""
+    counts = [len(part) for part in direct[1:]] + [0] * len(script)
+    return play(proxy, script, lambda raw, i: raw.listen(counts[i]), pieces)
 
 
 def clear(direct):
@@ -89,11 +101,10 @@ def differ(args, report):
         if args.only not in name:
             continue
         clear(args.direct)
-        direct = play(args.direct, script)
+        direct = record(args, script)
         for proxy in args.proxy:
             clear(args.direct)
-            counts = [len(part) for part in direct]
-            got = play(proxy, script, counts)
+            got = replay(proxy, script, direct)
             broken = name.startswith("broken: ")
             report.same(f"{proxy[1]} {name}", *([ends(direct), ends(got)] if broken else [direct, got]))
 
@@ -113,14 +124,14 @@ def split(args, report):
         small = sum(map(len, script)) <= SPLIT_BYTES_MAX
         if args.only not in name or not small or writes(script):
             continue
-        direct = play(args.direct, script)
-        counts = [len(part) for part in direct]
+        direct = record(args, script)
         cuts = range(1, max(map(len, script)))
         ways = [lambda s, n=n: [s[:n], s[n:]] for n in cuts] + [lambda s: [s[i:i + 1] for i in range(len(s))]]
         for proxy in args.proxy:
             with ThreadPoolExecutor(3) as pool:
-                got = list(pool.map(lambda way: play(proxy, script, counts, way), ways))
-            wrong = [i for i, g in enumerate(got) if g != direct]
+                got = list(pool.map(lambda way: replay(proxy, script, direct, way), ways))
+            essence = ends if name.startswith("broken: ") else list
+            wrong = [i for i, g in enumerate(got) if essence(g) != essence(direct)]
             why = f"    cut at {wrong[:20]}\n    PostgreSQL:\n{shown(direct)}\n    proxy:\n{shown(got[wrong[0]])}" if wrong else ""
             report.check(f"{proxy[1]} split: {name}", not wrong, why)
 
@@ -133,10 +144,8 @@ def main():
     parser.add_argument("--split", action="store_true")
     parser.add_argument("--storm", action="store_true")
     args = parser.parse_args()
-    raw = connect(args.direct)
-    raw.send(Q(SETUP))
-    raw.until_ready()
-    raw.close()
+    args.watch = Watch(args.direct)
+    args.watch.ask(SETUP)
     report = Report()
     differ(args, report)
     rawstart.checks(args, report)

@@ -5,18 +5,13 @@ import struct
 import threading
 import time
 
-from rawwire import CD, CDONE, H, P, B, Q, S, TERM, X, Raw, connect
+from rawwire import CD, CDONE, H, P, B, PATIENCE, Q, S, TERM, X, Raw, connect, value
 
 IDLE_CLIENTS = 2000
 SLOW_ROWS = 300_000
 
 
-def value(messages):
-    rows = [m[1] for m in messages if m[0] == "D"]
-    return rows[0][6:].decode() if rows else None
-
-
-def ask(raw, text, patience=10.0):
+def ask(raw, text, patience=PATIENCE):
     raw.send(Q(text))
     return raw.until_ready(patience)
 
@@ -24,7 +19,7 @@ def ask(raw, text, patience=10.0):
 def cancel(target, key):
     raw = Raw(target)
     raw.send(struct.pack("!ii", 8 + len(key), 80877102) + key)
-    raw.fill(2.0)
+    raw.fill(PATIENCE)
     raw.close()
 
 
@@ -33,10 +28,10 @@ def code(messages):
     return next((f[1:] for f in fields if f[0] == "C"), None)
 
 
-def cancels(proxy, report):
+def cancels(watch, proxy, report):
     raw = connect(proxy)
     raw.send(Q("select pg_sleep(10)"))
-    time.sleep(0.2)
+    watch.wait_for_sleeper()
     begun = time.time()
     cancel(proxy, raw.key)
     got = raw.until_ready()
@@ -51,12 +46,14 @@ def cancels(proxy, report):
     cancel(proxy, wrong)
     got = raw.until_ready()
     report.check(f"{proxy[1]} cancel: with a wrong key does nothing", value(got) == "8", f"    {got}")
-    raw.send(Q("begin") + Q("select pg_sleep(10)") + Q("select 1") + Q("rollback") + Q("select 9"))
-    time.sleep(0.2)
+    raw.send(Q("begin") + Q("select pg_sleep(10)") + Q("select 1"))
+    watch.wait_for_sleeper()
     cancel(proxy, raw.key)
-    got = raw.listen(10, quiet=0.3)
+    # PostgreSQL signals the backend and then its process group, so one request may cancel two statements of a pipeline.
+    raw.send(Q("rollback") + Q("select 9"))
+    got = [m for _ in range(5) for m in raw.until_ready()] + raw.listen(0)
     codes = [m[0] for m in got]
-    report.check(f"{proxy[1]} cancel: in a pipelined block", codes.count("Z") == 5 and codes.count("E") == 2, f"    {got}")
+    report.check(f"{proxy[1]} cancel: in a pipelined block", codes.count("Z") == 5 and codes.count("E") == 2 and value(got) == "9", f"    {got}")
     raw.close()
 
 
@@ -75,7 +72,7 @@ def late_cancels(proxy, report):
     raw.close()
 
 
-def leaves(direct, proxy, report):
+def leaves(watch, proxy, report):
     """Clients that say good-bye behind their requests: PostgreSQL does all of them first."""
     insert = "insert into raw_w select 1 from pg_sleep(0.1)"
     cases = {
@@ -89,20 +86,20 @@ def leaves(direct, proxy, report):
         "a COPY": (Q("copy raw_w from stdin") + CD("1\n") + CDONE, "1"),
         "rows that nobody reads": (Q("select repeat('x', 1000) from generate_series(1, 20000)") + Q(insert), None),
     }
-    watch = connect(direct)
     for name, (bytes_, want) in cases.items():
-        ask(watch, "truncate raw_w")
+        watch.ask("truncate raw_w")
         raw = connect(proxy)
         raw.send(bytes_ + TERM)
-        raw.listen(quiet=0.2)
+        while raw.fill(PATIENCE):
+            raw.take()
         raw.close()
-        time.sleep(0.5)
-        got = value(ask(watch, "select count(*) from raw_w"))
-        report.check(f"{proxy[1]} leaves: good-bye behind {name}", got == want or want is None, f"    rows: {got}")
-    watch.close()
+        watch.wait_for_idle_clients()
+        got = watch.ask("select count(*) from raw_w")
+        good = raw.ended and (got == want or want is None)
+        report.check(f"{proxy[1]} leaves: good-bye behind {name}", good, f"    closed: {raw.ended}, rows: {got}")
 
 
-def abandoned(direct, proxy, report):
+def abandoned(watch, proxy, report):
     """Clients that vanish in every state leave nothing to the next: no transaction, no COPY, no rows."""
     states = {
         "in a block": Q("begin; insert into raw_w values (1)"),
@@ -129,8 +126,7 @@ def abandoned(direct, proxy, report):
         "with a temporary table by a block": Q("do $$begin execute 'create temp table raw_left(a int)'; end$$"),
         "with a statement by a block": Q("do $$begin execute 'prepare raw_left as select 1'; end$$"),
     }
-    watch = connect(direct)
-    ask(watch, "truncate raw_w")
+    watch.ask("truncate raw_w")
     for name, bytes_ in states.items():
         for _ in range(3):
             raw = connect(proxy)
@@ -145,10 +141,10 @@ def abandoned(direct, proxy, report):
             left += remains(raw)
             raw.close()
         report.check(f"{proxy[1]} abandoned {name}", not left, f"    {left}")
-    rows = value(ask(watch, "select count(*) from raw_w"))
-    locks = value(ask(watch, "select count(*) from pg_locks where locktype='advisory' and objid=77"))
+    watch.wait_for_idle_clients()
+    rows = watch.ask("select count(*) from raw_w")
+    locks = watch.wait_for("select count(*) from pg_locks where locktype='advisory' and objid=77", "0")
     report.check(f"{proxy[1]} abandoned: nothing was written, no lock is held", (rows, locks) == ("0", "0"), f"    {rows} {locks}")
-    watch.close()
 
 
 def remains(raw):
@@ -166,7 +162,7 @@ def remains(raw):
     }
     out = []
     for text, want in fresh.items():
-        messages = ask(raw, text, 2.0)
+        messages = ask(raw, text)
         got = value(messages)
         if (got or None) != want or messages[-1:] != [("Z", b"I")]:
             out.append((text, got, messages[-3:]))
@@ -215,10 +211,10 @@ def checks(args, report):
     if args.only and args.only not in "more":
         return
     for proxy in [args.direct, *args.proxy]:
-        cancels(proxy, report)
+        cancels(args.watch, proxy, report)
         late_cancels(proxy, report)
-        leaves(args.direct, proxy, report)
-        abandoned(args.direct, proxy, report)
+        leaves(args.watch, proxy, report)
+        abandoned(args.watch, proxy, report)
         if proxy == args.direct or is_shared(proxy):
             two_clients(proxy, report)
 

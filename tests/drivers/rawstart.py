@@ -2,11 +2,11 @@
 
 import struct
 
-from rawwire import GREASE, GSS_REQUEST, SSL_REQUEST, V30, V32, Q, Raw, startup
+from rawwire import GREASE, GSS_REQUEST, SSL_REQUEST, TERM, V30, V32, Q, Raw, startup
 
 
 def say(target, *stretches, singles=0):
-    """What comes after each stretch; so many answers to begin with are single bytes."""
+    """What comes after each stretch, up to ReadyForQuery or the end; so many answers to begin with are single bytes."""
     raw = Raw(target)
     out = []
     for stretch in stretches:
@@ -15,7 +15,7 @@ def say(target, *stretches, singles=0):
             singles -= 1
             out.append([raw.byte()])
         else:
-            out.append(raw.listen(quiet=0.4))
+            out.append(raw.until_ready())
     raw.close()
     return out
 
@@ -40,7 +40,7 @@ GOOD = {
     "database may not be entered": ([startup(V30, user="postgres", database="template0")], 0),
     "very long name": ([startup(V30, user="u" * 200, database="postgres")], 0),
     "ssl": ([SSL_REQUEST, startup(V30, **U), Q("select 1")], 1),
-    "query right behind": ([startup(V30, **U) + Q("select 1")], 0),
+    "query right behind": ([startup(V30, **U) + Q("select 1"), b""], 0),
     "_pq_ options": ([startup(V30, **U, **{"_pq_.command_tag": "on", "_pq_.x": "1"}), Q("select 1")], 0),
 }
 # Of these PostgreSQL 15 to 18 differ in words; an error and the end, or the end alone, is all that counts.
@@ -77,9 +77,9 @@ def checks(args, report):
     for name, (script, singles) in GOOD.items():
         if args.only not in f"start: {name}":
             continue
-        direct = [order(p) for p in say(args.direct, *script, singles=singles)]
+        direct = [order(p) for p in say(args.direct, *script, TERM, singles=singles)]
         for proxy in args.proxy:
-            got = [order(p) for p in say(proxy, *script, singles=singles)]
+            got = [order(p) for p in say(proxy, *script, TERM, singles=singles)]
             report.same(f"{proxy[1]} start: {name}", direct, got)
     for name, (script, singles) in REFUSED.items():
         if args.only not in f"start: {name}":
@@ -87,7 +87,7 @@ def checks(args, report):
         direct = say(args.direct, *script, singles=singles)
         for proxy in args.proxy:
             got = say(proxy, *script, singles=singles)
-            report.check(f"{proxy[1]} start: {name}", refused(got) == refused(direct), f"    PostgreSQL: {direct}\n    proxy: {got}")
+            report.check(f"{proxy[1]} start: {name}", refused(got) and refused(direct), f"    PostgreSQL: {direct}\n    proxy: {got}")
     without_example(args, report)
     every_cut(args, report)
 
@@ -107,7 +107,7 @@ def without_example(args, report):
             good = ("K", 32) in got and got[-1] == ("Z", b"I") and asks == told
             report.check(f"{proxy[1]} start: version {name} has a key of 32 bytes", good, f"    {got}")
         for script, singles in (([GSS_REQUEST], 1), ([GSS_REQUEST, SSL_REQUEST], 2), ([SSL_REQUEST, GSS_REQUEST], 2)):
-            got = say(proxy, *script, startup(V30, **U) + Q("select 1"), singles=singles)
+            got = say(proxy, *script, startup(V30, **U) + Q("select 1"), b"", singles=singles)
             good = got[:singles] == [[("byte", b"N")]] * singles and any(m[0] == "D" for m in got[-1])
             report.check(f"{proxy[1]} start: {singles} requests for encryption, GSS among them", good, f"    {got}")
 
@@ -128,7 +128,7 @@ def every_cut(args, report):
             raw.send(whole[:cut])
             raw.fill(0.001)
             raw.send(whole[cut:] + Q("select 1"))
-            got = raw.until_ready() + raw.listen(4, quiet=0.3)
+            got = raw.until_ready() + raw.until_ready()
             if answer != ("byte", b"N") or not any(m[0] == "D" for m in got):
                 wrong.append(cut)
             raw.close()

@@ -10,6 +10,8 @@ import socket
 import struct
 import time
 
+# Seconds to wait for something that must come. Only a failing check waits so long.
+PATIENCE = 20.0
 V30 = 196608
 V32 = 196610
 GREASE = (3 << 16) | 9999
@@ -96,11 +98,16 @@ def show(tag, body):
     return (tag, bytes(body))
 
 
+def value(messages):
+    rows = [m[1] for m in messages if m[0] == "D"]
+    return rows[0][6:].decode() if rows else None
+
+
 class Raw:
     """One socket."""
 
     def __init__(self, address):
-        self.socket = socket.create_connection(address, timeout=10)
+        self.socket = socket.create_connection(address, timeout=PATIENCE)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.poll = select.poll()
         self.poll.register(self.socket, select.POLLIN)
@@ -126,7 +133,7 @@ class Raw:
         self.input += data
         return bool(data)
 
-    def byte(self, limit=1.0):
+    def byte(self, limit=PATIENCE):
         """One byte that is no message: the answer to SSLRequest."""
         while not self.input:
             if not self.fill(limit):
@@ -134,8 +141,8 @@ class Raw:
         one, self.input = self.input[:1], self.input[1:]
         return ("byte", one)
 
-    def take(self):
-        """All whole messages that are there."""
+    def take(self, last=None):
+        """All whole messages that are there, or those up to the first with the tag `last`."""
         out = []
         while len(self.input) >= 5:
             length = struct.unpack("!i", self.input[1:5])[0]
@@ -146,31 +153,34 @@ class Raw:
             if tag == "K":
                 self.key = body
             out.append(show(tag, body))
+            if tag == last:
+                break
         return out
 
-    def listen(self, count=None, quiet=0.15, patience=3.0):
-        """What comes until it is quiet; with a count, at least so many messages if they come in time."""
-        out, end = [], time.time() + patience
+    def listen(self, count):
+        """At least so many messages if they come in time, and any that follow them closely."""
+        out, end = [], time.time() + PATIENCE
         while True:
             out += self.take()
             if self.ended:
                 return out + [("end",)]
-            enough = count is not None and len(out) >= count
-            if count is not None and not enough and time.time() < end:
+            if len(out) < count and time.time() < end:
                 self.fill(0.1)
-            elif not self.fill(0.012 if enough else quiet):
-                if not self.ended:
-                    return out
+            elif not self.fill(0.03) and not self.ended:
+                return out
 
-    def until_ready(self, patience=10.0):
+    def until_ready(self, patience=PATIENCE):
+        """The messages up to the next ReadyForQuery, or to the end."""
         out, end = [], time.time() + patience
-        while not any(m[0] == "Z" for m in out):
-            out += self.take()
-            if self.ended or time.time() > end:
-                return out + [("end",)] if self.ended else out
-            if not any(m[0] == "Z" for m in out):
-                self.fill(0.2)
-        return out
+        while True:
+            out += self.take(last="Z")
+            if out and out[-1][0] == "Z":
+                return out
+            if self.ended:
+                return out + [("end",)]
+            if time.time() > end:
+                return out
+            self.fill(0.2)
 
     def close(self):
         try:
