@@ -25,10 +25,11 @@ def print_summary(results: list[Result], seconds: float) -> None:
 
 
 def print_failure(result: Result) -> None:
-    """Repeats the messages of failed Rust tests, or else the end of the output."""
+    """Repeats the messages of failed Rust tests and the failed checks of scripts, or else the end of the output."""
     panics = re.findall(r"^thread '.* panicked at (?:.*\n){1,6}", result.output, re.MULTILINE)
+    checks = re.findall(r"^FAIL .*\n(?: .*\n)*", result.output, re.MULTILINE)
     print(f"\n== FAILED: {result.job.name}")
-    for line in ("".join(panics) or result.output).splitlines()[-REPEATED_LINES:]:
+    for line in ("".join(panics + checks) or result.output).splitlines()[-REPEATED_LINES:]:
         print(line[:500])
 
 
