@@ -167,7 +167,7 @@ fn failover_readiness_is_unknown_if_the_primary_reports_an_error() {
 }
 
 #[test]
-fn wait_for_a_rebuild_is_explained_with_the_way_around_it() {
+fn wait_for_a_clone_is_explained_with_the_way_around_it() {
     let (mut state, mut reports) = healthy();
     state.members.get_mut(&id("n2").node).unwrap().state = MemberState::Clone;
     state.leadership.phase = Phase::Elected;
@@ -177,8 +177,24 @@ fn wait_for_a_rebuild_is_explained_with_the_way_around_it() {
     assert!(problem(&state, &reports, "TAN0610").what.ends_with("is being promoted"), "n3 replies");
     reports.get_mut(&id("n1").node).unwrap().0.leading.as_mut().unwrap().standbys.clear();
     let opening = problem(&state, &reports, "TAN0610");
-    assert!(opening.what.ends_with("waits for the rebuild of n2"), "{opening:?}");
+    assert!(opening.what.ends_with("waits for the re-clone of n2"), "{opening:?}");
     assert!(opening.advice.contains("durability=quorum-relaxed"), "{opening:?}");
+    assert!(opening.advice.contains("only on the primary"), "{opening:?}");
+
+    let mut minority = state.clone();
+    for (raft_id, name) in (4..).zip(["n4", "n5", "n6"]) {
+        let member = Member { incarnation: 1, raft_id, state: MemberState::Voter, ..Member::default() };
+        minority.members.insert(id(name).node, member);
+    }
+    assert!(!problem(&minority, &reports, "TAN0610").advice.contains("quorum-relaxed"));
+
+    let mut zoned = state.clone();
+    zoned.settings.across_zones = true;
+    for (name, zone) in [("n1", "a"), ("n2", "b"), ("n3", "a")] {
+        zoned.members.get_mut(&id(name).node).unwrap().tags.zone = zone.into();
+    }
+    assert!(problem(&zoned, &reports, "TAN0610").advice.contains("across_zones=false"));
+
     state.leadership.phase = Phase::Open;
     assert_eq!(problem(&state, &reports, "TAN0626").advice, opening.advice);
     reports.remove(&id("n3").node);

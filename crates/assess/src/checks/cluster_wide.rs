@@ -17,8 +17,9 @@ const BRING_STANDBY_BACK: &str =
     "bring a standby back online or add one; it becomes synchronous automatically";
 const RELAX: &str = "bring the standby back online, or commit without it: run 'tanist settings set \
     durability=quorum-relaxed', which requires a majority of the members";
-const RELAX_DURING_REBUILD: &str = "wait for the rebuild, or commit without a standby: run 'tanist settings set \
-    durability=quorum-relaxed', and set it back to quorum afterward";
+const RELAX_DURING_CLONE: &str = "wait for the re-clone, or store commits only on the primary until it ends: run \
+    'tanist settings set durability=quorum-relaxed', which requires a majority of the members, and set it back to \
+    quorum afterward";
 const WITHIN_ZONE: &str = "bring a standby in another zone back online, or commit within this zone, which loses \
     nothing: run 'tanist settings set across_zones=false'";
 
@@ -39,9 +40,9 @@ pub(super) fn not_writable(observed: &Observed<'_>, status: &Status) -> Vec<Prob
         );
         return vec![Problem::new("TAN0610", what, advice)];
     }
-    if let Some(names) = awaited_rebuilds(observed).filter(|_| minority(&status.members).is_none()) {
-        let what = format!("the cluster is not writable: the new primary waits for the rebuild of {names}");
-        return vec![Problem::new("TAN0610", what, RELAX_DURING_REBUILD)];
+    if let Some(names) = awaited_clones(observed).filter(|_| minority(&status.members).is_none()) {
+        let what = format!("the cluster is not writable: the new primary waits for the re-clone of {names}");
+        return vec![Problem::new("TAN0610", what, RELAX_DURING_CLONE)];
     }
     let what = unwritable_reason(state, leader_heard, &status.members);
     let advice = if state.leadership.phase == Phase::Elected && waits_for_another_zone(observed) {
@@ -200,9 +201,9 @@ fn depends_on_one_standby(state: &ClusterState) -> bool {
     state.settings.durability == Durability::Quorum && copies.count() == 2
 }
 
-/// The synchronous standbys that are being rebuilt, if commits wait for them and there is no better remedy: no other
+/// The synchronous standbys that are being re-cloned, if commits wait for them and there is no better remedy: no other
 /// standby can be started, or can acknowledge within the primary's zone.
-fn awaited_rebuilds(observed: &Observed<'_>) -> Option<String> {
+fn awaited_clones(observed: &Observed<'_>) -> Option<String> {
     let state = observed.state;
     let standbys = state.newest_rule()?.rule.standbys();
     let is_waiting = missing_acknowledgements(state, observed.primary()?.leading.as_ref()?).is_some();
@@ -211,8 +212,8 @@ fn awaited_rebuilds(observed: &Observed<'_>) -> Option<String> {
     if !is_strict || !is_waiting || is_one_away || waits_for_another_zone(observed) {
         return None;
     }
-    let is_rebuilt = |id: &&MemberId| state.member(id).is_some_and(|m| m.state == MemberState::Clone);
-    let names = standbys.iter().filter(is_rebuilt).map(|id| &id.node).join(", ");
+    let is_cloned = |id: &&MemberId| state.member(id).is_some_and(|m| m.state == MemberState::Clone);
+    let names = standbys.iter().filter(is_cloned).map(|id| &id.node).join(", ");
     (!names.is_empty()).then_some(names)
 }
 
@@ -229,8 +230,8 @@ fn waits_for_another_zone(observed: &Observed<'_>) -> bool {
 fn stall(observed: &Observed<'_>, leads: &LeaderReport) -> Option<Problem> {
     let (state, stalls) = (observed.state, observed.stalls);
     let silent = missing_acknowledgements(state, leads).map(|what| {
-        let advice = if awaited_rebuilds(observed).is_some() {
-            RELAX_DURING_REBUILD
+        let advice = if awaited_clones(observed).is_some() {
+            RELAX_DURING_CLONE
         } else if depends_on_one_standby(state) {
             RELAX
         } else if waits_for_another_zone(observed) {
