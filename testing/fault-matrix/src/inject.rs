@@ -313,7 +313,7 @@ async fn write_wal(harness: &Harness, leader: &PlannedNode) {
 /// The reason why this machine cannot run the cell, if any.
 #[must_use]
 pub fn missing(cell: &Cell) -> Option<&'static str> {
-    debug_assert!(cell.mode != Durability::QuorumRelaxed);
+    assert_ne!(cell.mode, Durability::QuorumRelaxed);
     let clock = matches!(cell.fault, Fault::Clock(_)) && clock::library().is_none();
     clock.then_some("libfaketime is not installed")
 }
