@@ -170,8 +170,9 @@ def newest() -> list[Job]:
 
 def simulations() -> list[Job]:
     # `cargo run` would compile the simulator again with other features.
-    run = f"{SIMULATOR_TESTS} --quiet --no-run; {shlex.quote(str(TARGET))}/sim/sim --scenarios scenarios"
-    reached = "--reached testing/sim/tests/reached"
+    run = f"{SIMULATOR_TESTS} --quiet --no-run; {shlex.quote(str(TARGET))}/sim/sim"
+    # The scenarios reach marks that the seeds do not. No other option changes how they run.
+    reached = "--scenarios scenarios --reached testing/sim/tests/reached"
     return [
         shell("simulations", "simulations", f"{run} --seeds 1..5001 {reached}.txt", Priority.IDLE),
         shell("simulations", "bad member simulations", f"{run} --bad-member --seeds 1..1001", Priority.IDLE),

@@ -6,6 +6,8 @@
 
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
+use core::cmp::Ordering;
+use core::hash::{Hash, Hasher};
 use core::str::FromStr;
 
 use derive_more::{Debug, Display};
@@ -18,7 +20,7 @@ pub(crate) const NODE_NAME_LENGTH_MAX: usize = 40;
 
 /// A member name: up to 40 lowercase letters, digits and inner hyphens, starting with a letter.
 /// Underscores are excluded to keep replication slot names unambiguous.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, JsonSchema, Debug, Display)]
+#[derive(Clone, Eq, Deserialize, JsonSchema, Debug, Display)]
 #[serde(try_from = "String")]
 #[debug("{_0}")]
 pub struct NodeId(Arc<str>); // Shared, because the agent's loop clones dozens in each pass.
@@ -37,6 +39,37 @@ impl NodeId {
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+}
+
+// The order is that of `str`. Names are short and compared constantly, so a loop is faster than a call to `memcmp`.
+impl Ord for NodeId {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        if Arc::ptr_eq(&self.0, &other.0) {
+            return Ordering::Equal;
+        }
+        self.0.bytes().cmp(other.0.bytes())
+    }
+}
+
+impl PartialOrd for NodeId {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for NodeId {
+    #[inline]
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Hash for NodeId {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.0.hash(state);
     }
 }
 
