@@ -62,6 +62,7 @@ def clear(direct):
     raw = connect(direct)
     raw.send(Q("truncate raw_w") + Q("rollback prepared 'raw_2pc'"))
     raw.until_ready()
+    raw.until_ready()
     raw.close()
 
 

@@ -19,12 +19,12 @@ class Watch:
         answer: str | None = value(self.raw.until_ready())
         return answer
 
-    def wait_for(self, query: str, expected: str) -> str | None:
-        """Repeats a query until it returns the expected value or the time is up, and returns the last value."""
+    def wait_for(self, query: str, expected: str) -> None:
         deadline = time.monotonic() + PATIENCE
-        while (answer := self.ask(query)) != expected and time.monotonic() < deadline:
+        while (answer := self.ask(query)) != expected:
+            if time.monotonic() > deadline:
+                raise TimeoutError(f"{query} still returns {answer} after {PATIENCE} s")
             time.sleep(0.005)
-        return answer
 
     def wait_for_sleeper(self) -> None:
         self.wait_for("select count(*) from pg_stat_activity where wait_event = 'PgSleep'", "1")

@@ -146,7 +146,7 @@ class Raw:
         out = []
         while len(self.input) >= 5:
             length = struct.unpack("!i", self.input[1:5])[0]
-            if len(self.input) < length + 1:
+            if length < 4 or len(self.input) < length + 1:
                 break
             tag, body = chr(self.input[0]), self.input[5:length + 1]
             self.input = self.input[length + 1:]

@@ -232,11 +232,13 @@ impl Client {
         }
     }
 
-    /// Sends an error or notice that the proxy generated.
+    /// Sends an error or notice that the proxy generated, unless the client would take it for the rest of a message.
     #[cold]
     fn send_diagnostic(&mut self, cx: &mut Context<'_>, diagnostic: &Diagnostic<'_>) {
         self.sent_fatal |= diagnostic.severity == Severity::Fatal;
-        let _ = self.socket.send_bytes(cx, &diagnostic.to_bytes());
+        if !self.session.is_mid_reply() {
+            let _ = self.socket.send_bytes(cx, &diagnostic.to_bytes());
+        }
     }
 
     fn attach(&mut self, cx: &mut Context<'_>, mut server: Box<PooledServer>) -> Result<(), SessionEnd> {

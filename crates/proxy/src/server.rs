@@ -261,12 +261,27 @@ impl ServerConnection {
     /// Sends Terminate, and discards the replies until the server has finished its requests and closed the
     /// connection.
     pub async fn finish(&mut self) {
-        let mut said = false;
+        let mut is_sent = false;
+        self.discard_until_closed(|socket, cx| {
+            if !std::mem::replace(&mut is_sent, true) {
+                socket.send_bytes(cx, TERMINATE)?;
+            }
+            socket.poll_drain(cx)
+        })
+        .await;
+    }
+
+    /// As `finish`, for a server that has only a part of a message and would take Terminate for the rest.
+    pub async fn finish_mid_message(&mut self) {
+        self.discard_until_closed(BufferedSocket::poll_close).await;
+    }
+
+    async fn discard_until_closed(
+        &mut self,
+        mut end_output: impl FnMut(&mut BufferedSocket, &mut Context<'_>) -> Poll<io::Result<()>>,
+    ) {
         let mut poll = |socket: &mut BufferedSocket, cx: &mut Context<'_>| {
-            let told =
-                if std::mem::replace(&mut said, true) { Ok(()) } else { socket.send_bytes(cx, TERMINATE) };
-            let drained = socket.poll_drain(cx);
-            if told.is_err() || matches!(drained, Poll::Ready(Err(_))) {
+            if let Poll::Ready(Err(_)) = end_output(socket, cx) {
                 return Poll::Ready(());
             }
             while let Ok(1..) = ready!(socket.poll_fill(cx)) {

@@ -115,6 +115,8 @@ pub struct Session {
     transaction: TransactionStatus,
     pending_replies: ReplyQueue,
     from_client: StreamPosition,
+    /// The proxy's own messages that wait until the server has the rest of the client's current message.
+    postponed: Vec<u8>,
     from_server: StreamPosition,
     heartbeats: bool,
     scanner: Scanner,
@@ -215,6 +217,18 @@ impl Session {
         self.is_idle() && whole
     }
 
+    /// Whether the server has received only a part of the client's current message.
+    #[must_use]
+    pub fn is_mid_request(&self) -> bool {
+        self.from_client.is_partly_forwarded()
+    }
+
+    /// Whether the client has received only a part of the server's current message.
+    #[must_use]
+    pub fn is_mid_reply(&self) -> bool {
+        self.from_server.is_partly_forwarded()
+    }
+
     /// Whether a reply is outstanding or a batch is open.
     #[must_use]
     pub fn is_busy(&self) -> bool {
@@ -225,6 +239,9 @@ impl Session {
     /// so that the server returns to its pool before the client's next request or disconnect is seen.
     #[must_use]
     pub fn is_inspecting(&self) -> bool {
+        if !self.postponed.is_empty() {
+            return false;
+        }
         matches!(
             self.pending_replies.front(),
             Some(ExpectedReply::Query(

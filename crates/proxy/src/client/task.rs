@@ -82,6 +82,8 @@ impl Client {
         }
         let cleanup = if is_reusable && !server.backend.has_login_trigger {
             spawn_local(pool.reset(server))
+        } else if self.session.is_mid_request() && !self.session.may_stop() {
+            spawn_local(server.finish_mid_message())
         } else if self.session.is_busy() && (self.sent_terminate || !self.session.may_stop()) {
             spawn_local(server.finish())
         } else if self.session.is_busy() {

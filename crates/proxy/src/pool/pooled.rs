@@ -69,8 +69,18 @@ impl PooledServer {
     /// Lets the server finish the requests of a client that has left. The slot stays taken until then.
     pub async fn finish(mut self: Box<Self>) {
         self.conn.finish().await;
+        self.replace_if_last();
+    }
+
+    /// As `finish`, for a client that has left in the middle of a message.
+    pub async fn finish_mid_message(mut self: Box<Self>) {
+        self.conn.finish_mid_message().await;
+        self.replace_if_last();
+    }
+
+    fn replace_if_last(&self) {
         if let Some(ctx) = self.slot.pool.context() {
-            self.slot.pool.replace_if_last(&ctx, &self);
+            self.slot.pool.replace_if_last(&ctx, self);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::harness::{
     Harness, Table, code_and_message, connect, connect_with, refused, run_test, table, wait_until,
@@ -290,6 +290,26 @@ fn pause_command_that_times_out_reports_the_blocking_client_and_is_undone() {
         drop(client);
         // The proxy may notice the disconnect only after the short timeout.
         wait_until_some("the connection stays", async || boss.simple_query("wait_close").await.ok()).await;
+    });
+}
+
+#[test]
+fn kill_command_sends_no_error_in_the_middle_of_a_row() {
+    run_test(async {
+        let harness = start_harness(ADMINS).await;
+        let mut socket = harness.raw("postgres", "postgres").await;
+        // PostgreSQL keeps the end of the first row in its buffer while it computes the second.
+        let mut query = Vec::new();
+        wire::front::query(
+            &mut query,
+            b"select repeat('x', 20000) from generate_series(0, 1) n, pg_sleep(600 * n)",
+        );
+        socket.write_all(&query).await.unwrap();
+        socket.read_exact(&mut [0; 1000]).await.unwrap();
+        harness.console("boss").await.simple_query("KILL postgres").await.unwrap();
+        let mut rest = String::new();
+        socket.read_to_string(&mut rest).await.unwrap();
+        assert_eq!(rest.replace('x', ""), "");
     });
 }
 

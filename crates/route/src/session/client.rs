@@ -49,6 +49,10 @@ impl Session {
     ) -> ReadProgress {
         let taken = self.read(cache, backend, buf, out);
         self.retry.consumed(taken.bytes);
+        if taken.step == ClientStep::End && self.is_mid_reply() {
+            // The client would take the fatal error for the rest of the server's message.
+            out.to_client.clear();
+        }
         taken
     }
 
@@ -68,6 +72,7 @@ impl Session {
                 if self.from_client.is_mid_message() {
                     return ReadProgress { bytes: at, step: ClientStep::More };
                 }
+                out.to_server.make(|to| to.append(&mut self.postponed));
             }
             let bytes = &buf[at..];
             let header = match Header::read(bytes) {
@@ -83,6 +88,10 @@ impl Session {
                 return self.protocol_error(at, "invalid message length", out);
             }
             let message = Message { header, bytes, at };
+            // The proxy's own queries may follow a Sync directly.
+            if header.tag == front::SYNC && message.body().is_none() {
+                return ReadProgress { bytes: at, step: ClientStep::Whole(message.len()) };
+            }
             match self.message(&message, cache, backend.as_deref_mut(), out) {
                 ClientDisposition::Consumed { bytes, is_forwarded } => {
                     self.from_client.begin(header.bytes() - bytes as u64, is_forwarded);

@@ -98,10 +98,11 @@ impl Session {
         fatal_body: Option<&[u8]>,
         out: &mut SendPlans,
     ) -> LossAction {
-        let cut_short = self.from_server.is_partly_forwarded();
+        let cut_short = self.is_mid_reply();
         self.from_server = StreamPosition::default();
         // Drop the rest of a partly forwarded message.
         self.from_client.stop_forwarding();
+        self.postponed.clear();
         self.scanner.expect_more(false);
         self.reset = ResetState::None;
         self.early_checks.clear();

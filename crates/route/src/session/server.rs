@@ -30,6 +30,24 @@ const HELD_BYTES_MAX: usize = 1 << 20;
 impl Session {
     /// Processes bytes from the server, and returns how many were consumed.
     pub fn back(&mut self, backend: &mut Backend, buf: &[u8], out: &mut SendPlans) -> (usize, ServerStep) {
+        if !self.is_mid_request() {
+            return self.read_replies(backend, buf, out);
+        }
+        // A request can end while its client is still sending, as when COPY fails. Whatever the proxy sent now would
+        // become part of the client's message, and the server would take the rest of that for new messages.
+        let earlier = core::mem::take(&mut out.to_server);
+        let progress = self.read_replies(backend, buf, out);
+        let own = core::mem::replace(&mut out.to_server, earlier);
+        self.postponed.extend(own.slices(buf).flatten());
+        progress
+    }
+
+    fn read_replies(
+        &mut self,
+        backend: &mut Backend,
+        buf: &[u8],
+        out: &mut SendPlans,
+    ) -> (usize, ServerStep) {
         let mut at = 0;
         loop {
             if self.from_server.is_mid_message() {
@@ -37,6 +55,7 @@ impl Session {
                 if self.from_server.is_mid_message() {
                     return (at, ServerStep::More);
                 }
+                self.send_local_replies(out);
             }
             if !self.pipeline.is_answered()
                 && !self.holds_answers()
@@ -71,21 +90,7 @@ impl Session {
                     }
                     false
                 }
-                ServerDisposition::Forward if self.may_overtake_held(&message) => {
-                    out.to_client.pass(at..at + message.buffered_len());
-                    true
-                }
-                // Hold the reply, so that the request can be retried if the server is lost.
-                ServerDisposition::Forward if self.may_hold(&message) => {
-                    self.held.push(&bytes[..message.buffered_len()]);
-                    false
-                }
-                ServerDisposition::Forward => {
-                    self.pipeline.note_forwarded(header.tag);
-                    self.release_held(out);
-                    out.to_client.pass(at..at + message.buffered_len());
-                    true
-                }
+                ServerDisposition::Forward => self.forward_or_hold(&message, out),
                 ServerDisposition::Discard => false,
                 ServerDisposition::Stop(step) => return (at, step),
             };
@@ -100,6 +105,21 @@ impl Session {
         }
     }
 
+    /// Forwards a message, or holds it so that the request can be retried if the server is lost. Returns whether it
+    /// was forwarded.
+    fn forward_or_hold(&mut self, message: &Message<'_>, out: &mut SendPlans) -> bool {
+        if !self.may_overtake_held(message) {
+            if self.may_hold(message) {
+                self.held.push(&message.bytes[..message.buffered_len()]);
+                return false;
+            }
+            self.pipeline.note_forwarded(message.header.tag);
+            self.release_held(out);
+        }
+        out.to_client.pass(message.at..message.at + message.buffered_len());
+        true
+    }
+
     /// Declares that the client has asked for heartbeats.
     pub fn enable_heartbeats(&mut self) {
         self.heartbeats = true;
@@ -109,7 +129,7 @@ impl Session {
     /// reading and heartbeats would accumulate.
     #[must_use]
     pub fn accepts_heartbeat(&self) -> bool {
-        self.heartbeats && !self.from_server.is_partly_forwarded() && !self.pipeline.is_copying()
+        self.heartbeats && !self.is_mid_reply() && !self.pipeline.is_copying()
     }
 
     /// Whether the server has yet to answer a request of the client.
@@ -219,6 +239,7 @@ impl Session {
     #[inline]
     pub(super) fn send_local_replies(&mut self, out: &mut SendPlans) {
         if let Some(ExpectedReply::LocalReply { .. } | ExpectedReply::CopyEnd) = self.pending_replies.front()
+            && !self.is_mid_reply()
         {
             self.drain_local_replies(out);
         }

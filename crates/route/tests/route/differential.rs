@@ -85,10 +85,11 @@ fn batch(
 
 fn copy(builder: MessageBuilder, rng: &mut SeededRng, row: u64) -> MessageBuilder {
     let extended = rng.one_in(2);
-    let builder =
-        if extended { builder.run("COPY t FROM stdin") } else { builder.query("COPY t FROM stdin") };
+    let simple = ["COPY t FROM stdin", "SET work_mem TO 4; COPY t FROM stdin"][rng.below(2)];
+    let builder = if extended { builder.run("COPY t FROM stdin") } else { builder.query(simple) };
     let builder = if extended && rng.one_in(2) { builder.sync() } else { builder };
     let builder = builder.copy_data(&row.to_string()).copy_data(if rng.one_in(3) { "bad" } else { "9000" });
+    let builder = builder.copy_data("0000000000000000000000009001");
     let builder = if rng.one_in(4) { builder.copy_fail() } else { builder.bare(front::COPY_DONE) };
     // Replace the unnamed statement, so that no later Bind runs the COPY without data.
     if extended { builder.sync().run("SELECT 3").sync() } else { builder }
@@ -137,6 +138,7 @@ fn check(seed: u64, requests: usize, mode: PoolingMode) -> Result<(), TestCaseEr
     let mut pool = Pool::new(options, scripts.clone(), servers, &together);
     pool.is_lockstep = rng.one_in(2);
     pool.clients[0].stops_at_boundaries = rng.one_in(2);
+    pool.has_slow_clients = rng.one_in(3);
     let done = pool.run(rng);
     for (i, (client, direct)) in pool.clients.iter().zip(&direct).enumerate() {
         let (received, direct) = (comparable(&client.received), comparable(direct));

@@ -11,7 +11,7 @@ use crate::server::SharedDatabase;
 /// stream.
 fn check(builder: MessageBuilder) {
     let direct = readable(&direct_replies(&builder.0, &SharedDatabase::default()));
-    for seed in 1..60 {
+    for seed in 1..92 {
         let mode = if seed % 2 == 0 { PoolingMode::Transaction } else { PoolingMode::Session };
         let options = SessionOptions {
             mode,
@@ -20,6 +20,7 @@ fn check(builder: MessageBuilder) {
             settle_autocommit: seed & 8 != 0,
         };
         let mut pool = Pool::new(options, vec![builder.0.clone()], 2, &SharedDatabase::default());
+        pool.has_slow_clients = seed >= 60;
         let done = pool.run(&mut SeededRng::new(seed));
         assert_eq!(readable(&pool.clients[0].received), direct, "{options:?} {done:?}");
     }
@@ -149,6 +150,13 @@ fn copy_data_can_be_pipelined() {
             .copy_fail()
             .query("SELECT 1"),
     );
+}
+
+#[test]
+fn own_queries_wait_for_the_end_of_a_message_that_follows_a_failed_copy() {
+    // The proxy reads the session's settings when the COPY has failed.
+    let failed = MessageBuilder::default().query("SET work_mem TO 1; COPY t FROM stdin").copy_data("bad");
+    check(failed.copy_data(&"7".repeat(200)).bare(front::COPY_DONE).query("SHOW work_mem"));
 }
 
 #[test]

@@ -61,6 +61,8 @@ pub struct Pool {
     mode: PoolingMode,
     /// Clients do not pipeline, and replies arrive in one piece.
     pub is_lockstep: bool,
+    /// Clients that pipeline send a few bytes at a time, so replies arrive in the middle of their messages.
+    pub has_slow_clients: bool,
 }
 
 pub fn new_session(options: SessionOptions) -> Session {
@@ -101,6 +103,7 @@ impl Pool {
             statement_cache: StatementCache::new(0, 1),
             mode: options.mode,
             is_lockstep: false,
+            has_slow_clients: false,
         }
     }
 
@@ -130,6 +133,7 @@ impl Pool {
         let n = match self.is_lockstep {
             true if !c.waiting.is_empty() => 0,
             true => first_request(left, c.session.is_busy()),
+            false if self.has_slow_clients => left.len().min(rng.below(3) + 1),
             false if rng.one_in(2) => left.len(),
             false => left.len().min(rng.below(60) + 1),
         };
