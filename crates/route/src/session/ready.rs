@@ -132,10 +132,7 @@ impl Session {
         let ended = clients && transaction == TransactionStatus::Idle;
         self.counts.transactions = self.counts.transactions.wrapping_add(u32::from(ended));
         if transaction == TransactionStatus::Idle && !self.commit.is_wrapped() {
-            // A later request of the pipeline may have bound a portal already.
-            if !self.is_busy() {
-                self.statements.close_portals();
-            }
+            self.statements.close_portals(&self.pipeline);
             // A function might have changed a setting that ParameterStatus reports, and the change can
             // outlast the transaction.
             let reported = self.reported.end_transaction();

@@ -79,7 +79,7 @@ impl Session {
         self.pending_replies
             .push_back(ExpectedReply::Parse { is_forwarded: false, undo: alloc::vec![UndoAction::Unnamed] });
         if let Some(portal) = portal.filter(|_| takes) {
-            self.statements.bind_deallocate(portal, name);
+            self.statements.bind_deallocate(portal, name, &self.pipeline);
         }
         // EXECUTE has the traits of the statement that it runs. If that statement may end the transaction
         // block, set `is_multi_statement`, so that the end is treated as uncertain.

@@ -56,6 +56,7 @@ struct PendingChange {
 /// A portal that deallocates the statement `name` when it is executed.
 #[derive(Debug)]
 struct DeallocatingPortal {
+    batch: u32,
     portal: Box<[u8]>,
     name: Box<[u8]>,
 }
@@ -238,11 +239,15 @@ impl Statements {
     }
 
     /// Records that executing `portal` will deallocate the statement `name`.
-    pub fn bind_deallocate(&mut self, portal: &[u8], name: &[u8]) {
+    pub fn bind_deallocate(&mut self, portal: &[u8], name: &[u8], pipeline: &Pipeline) {
         if self.deallocating.len() >= DEALLOCATING_MAX {
             self.deallocating.remove(0);
         }
-        self.deallocating.push(DeallocatingPortal { portal: portal.into(), name: name.into() });
+        self.deallocating.push(DeallocatingPortal {
+            batch: pipeline.number(),
+            portal: portal.into(),
+            name: name.into(),
+        });
     }
 
     /// Forgets a pending DEALLOCATE when its portal is bound again.
@@ -260,9 +265,9 @@ impl Statements {
         Some(self.deallocating.remove(at).name)
     }
 
-    /// The transaction has ended, and its portals with it.
-    pub fn close_portals(&mut self) {
-        self.deallocating.clear();
+    /// The transaction has ended, and its portals with it. Those of later batches belong to another transaction.
+    pub fn close_portals(&mut self, pipeline: &Pipeline) {
+        self.deallocating.retain(|entry| !pipeline.is_complete(entry.batch));
     }
 
     /// Makes the client's next message wait for the Describe reply of a re-prepared statement.
@@ -304,6 +309,6 @@ impl Statements {
         self.cancel_verification();
         self.pending.clear();
         self.unnamed_changed = None;
-        self.close_portals();
+        self.deallocating.clear();
     }
 }
