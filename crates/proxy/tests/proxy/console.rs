@@ -298,18 +298,15 @@ fn kill_command_sends_no_error_in_the_middle_of_a_row() {
     run_test(async {
         let harness = start_harness(ADMINS).await;
         let mut socket = harness.raw("postgres", "postgres").await;
-        // PostgreSQL keeps the end of the first row in its buffer while it computes the second.
+        // The row is larger than the sockets' buffers.
         let mut query = Vec::new();
-        wire::front::query(
-            &mut query,
-            b"select repeat('x', 20000) from generate_series(0, 1) n, pg_sleep(600 * n)",
-        );
+        wire::front::query(&mut query, b"select repeat('x', 64000000)");
         socket.write_all(&query).await.unwrap();
         socket.read_exact(&mut [0; 1000]).await.unwrap();
         harness.console("boss").await.simple_query("KILL postgres").await.unwrap();
         let mut rest = String::new();
         socket.read_to_string(&mut rest).await.unwrap();
-        assert_eq!(rest.replace('x', ""), "");
+        assert!(rest.ends_with('x'), "{:?}", rest.trim_start_matches('x'));
     });
 }
 
