@@ -410,8 +410,10 @@ impl Client {
             return Ok(self.server.is_none());
         }
         if self.is_on_former_primary() {
-            // A running request may still complete, but the former primary gets no new one.
-            return if self.session.is_busy() {
+            // A running request may still complete, but the former primary gets no more input. One that needs
+            // input fails when the next term opens, even if the same member leads it.
+            let is_term_open = self.ctx.pooler.routing.borrow().primary.is_some();
+            return if self.session.completes_without_input() || self.session.is_busy() && !is_term_open {
                 Ok(false)
             } else {
                 self.lose(cx, ConnectionLoss::Silent, None).map(|()| true)

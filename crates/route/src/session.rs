@@ -229,6 +229,14 @@ impl Session {
         self.from_server.is_partly_forwarded()
     }
 
+    /// Whether the server can complete an outstanding request without more input from the client.
+    #[must_use]
+    pub fn completes_without_input(&self) -> bool {
+        !self.is_mid_request()
+            && !self.pipeline.is_copying()
+            && self.pending_replies.iter().any(ExpectedReply::ends_with_ready)
+    }
+
     /// Whether a reply is outstanding or a batch is open.
     #[must_use]
     pub fn is_busy(&self) -> bool {

@@ -93,6 +93,20 @@ fn a_client_that_leaves_in_the_middle_of_a_message_frees_its_server() {
 }
 
 #[test]
+fn a_copy_frees_its_server_when_the_same_member_leads_the_next_term() {
+    run_test(async {
+        let mut cluster = TestCluster::open("pool.size = 1", |_| {}).await;
+        let other = cluster.client(cluster.write).await;
+        run(&other, &["CREATE TABLE t (n int)"]).await;
+        let mut socket = raw(cluster.write, "postgres", "postgres").await;
+        socket.write_all(&queries(&["COPY t FROM STDIN"])).await.unwrap();
+        assert_eq!(socket.read_u8().await.unwrap(), b'G');
+        cluster.announce_leader(5, 0, |_| {});
+        assert_eq!(timeout(WAIT_TIMEOUT, value(&other, "SELECT count(*) FROM t")).await.unwrap(), "0");
+    });
+}
+
+#[test]
 fn a_waiting_request_is_dropped_unless_its_client_never_meant_to_wait() {
     run_test(async {
         let mut cluster = TestCluster::open("pool.size = 1", |_| {}).await;
