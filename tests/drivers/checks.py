@@ -9,6 +9,8 @@ import argparse
 import asyncio
 import inspect
 import sys
+import threading
+import time
 import traceback
 
 import psycopg
@@ -51,6 +53,19 @@ class Suite:
             self.failed += not good
             print(f"{'ok  ' if good else 'FAIL'} {self.driver}: {len(self.pids)} servers were seen", flush=True)
         sys.exit(1 if self.failed else 0)
+
+    def when_asleep(self, action):
+        """Starts a thread that calls `action` once a statement is in pg_sleep. PostgreSQL ignores an earlier cancel."""
+        def watch():
+            end = time.time() + CHECK_LIMIT_S
+            with psycopg.connect(self.url, autocommit=True, prepare_threshold=None) as c:
+                while time.time() < end and not c.execute("select 1 from pg_stat_activity where wait_event = 'PgSleep'").fetchone():
+                    time.sleep(0.02)
+            action()
+
+        thread = threading.Thread(target=watch)
+        thread.start()
+        return thread
 
     def elsewhere(self):
         return Elsewhere(self)

@@ -1,7 +1,6 @@
 """psycopg2 and pg8000."""
 
 import io
-import threading
 
 import pg8000.dbapi
 import pg8000.native
@@ -74,15 +73,14 @@ def psycopg2_copy():
 def psycopg2_cancel_and_notify():
     c = psycopg2.connect(suite.url)
     c.autocommit = True
-    timer = threading.Timer(0.3, c.cancel)
-    timer.start()
+    canceler = suite.when_asleep(c.cancel)
     cursor = c.cursor()
     try:
         cursor.execute("select pg_sleep(10)")
         raise AssertionError("not cancelled")
     except psycopg2.errors.QueryCanceled:
         pass
-    timer.join()
+    canceler.join()
     cursor.execute("listen drv2")
     other = psycopg2.connect(suite.url)
     other.autocommit = True

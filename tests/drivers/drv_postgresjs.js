@@ -99,7 +99,10 @@ run(name === "postgres" ? "postgres.js" : name, {
   "cancel": async () => {
     const sql = connect();
     const query = sql`select pg_sleep(10)`.execute();
-    setTimeout(() => query.cancel(), 300);
+    const watch = connect();
+    while (!(await watch`select 1 from pg_stat_activity where wait_event = 'PgSleep'`).length);
+    await watch.end();
+    query.cancel();
     await fails(query, "57014");
     same((await sql`select 4 as a`)[0].a, 4);
     await sql.end();

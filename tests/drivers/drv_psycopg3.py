@@ -1,7 +1,6 @@
 """psycopg 3: sync, async, pipelines, server-side statements, COPY, cancel, notify."""
 
 import asyncio
-import threading
 import time
 
 import psycopg
@@ -190,15 +189,14 @@ def copy_abandoned():
 def cancel():
     for safe in (False, True):
         with connect(autocommit=True) as c:
-            timer = threading.Timer(0.3, c.cancel_safe if safe else c.cancel)
-            timer.start()
+            canceler = suite.when_asleep(c.cancel_safe if safe else c.cancel)
             begun = time.time()
             try:
                 c.execute("select pg_sleep(10)")
                 raise AssertionError("not cancelled")
             except psycopg.errors.QueryCanceled:
                 assert time.time() - begun < 4
-            timer.join()
+            canceler.join()
             same(c.execute("select 1").fetchone(), (1,))
 
 

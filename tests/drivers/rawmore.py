@@ -5,15 +5,10 @@ import struct
 import threading
 import time
 
-from rawwire import CD, CDONE, H, P, B, PATIENCE, Q, S, TERM, X, Raw, connect, value
+from rawwire import CD, CDONE, H, P, B, PATIENCE, Q, S, TERM, X, Raw, ask, connect, value
 
 IDLE_CLIENTS = 2000
 SLOW_ROWS = 300_000
-
-
-def ask(raw, text, patience=PATIENCE):
-    raw.send(Q(text))
-    return raw.until_ready(patience)
 
 
 def cancel(target, key):

@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from rawwire import PATIENCE, Q, Raw, connect, value
+from rawwire import PATIENCE, Raw, ask, connect, value
 
 
 class Watch:
@@ -15,8 +15,7 @@ class Watch:
         self.raw = connect(address)
 
     def ask(self, query: str) -> str | None:
-        self.raw.send(Q(query))
-        answer: str | None = value(self.raw.until_ready())
+        answer: str | None = value(ask(self.raw, query))
         return answer
 
     def wait_for(self, query: str, expected: str) -> None:

@@ -189,6 +189,11 @@ class Raw:
             pass
 
 
+def ask(raw, text, patience=PATIENCE):
+    raw.send(Q(text))
+    return raw.until_ready(patience)
+
+
 def connect(address, user="postgres", database="postgres", **settings):
     raw = Raw(address)
     raw.send(startup(user=user, database=database, **settings))
