@@ -67,8 +67,8 @@ impl Client {
         let since = self.ctx.lease.wait(self.info.id, &self.control, self.lease_wait_since);
         self.unread = true;
         self.lease_wait_since = Some(since);
-        // Let the requests that were already forwarded complete before failing this one.
-        if since.elapsed() < limit || self.session.is_busy() {
+        // Let forwarded requests complete first, unless they need the input that is being held.
+        if since.elapsed() < limit || self.session.completes_without_input() {
             return Ok(());
         }
         self.lease_wait_since = None;

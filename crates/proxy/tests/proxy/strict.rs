@@ -3,9 +3,13 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
 use crate::cluster::{TestCluster, member};
 use crate::harness::{
-    WAIT_TIMEOUT, code_and_message, connect, refused, run_test, wait_until, wait_until_closed,
+    WAIT_TIMEOUT, code_and_message, connect, raw, refused, run_test, wait_until, wait_until_closed,
     wait_until_some,
 };
 
@@ -202,6 +206,53 @@ fn query_sent_before_the_lease_expired_completes() {
         // The query may have been sent before the lease expired.
         assert!(read.as_ref().err().is_none_or(|e| code_and_message(e).0 == "57P03"), "{read:?}");
         assert_eq!(direct.query_one("SELECT count(*) FROM t", &[]).await.unwrap().get::<_, i64>(0), 1);
+    });
+}
+
+/// Reads messages until one has this tag, and returns its body.
+async fn next_message(socket: &mut TcpStream, wanted: u8) -> String {
+    let read = async {
+        loop {
+            let tag = socket.read_u8().await.unwrap();
+            let mut body = vec![0; socket.read_u32().await.unwrap() as usize - 4];
+            socket.read_exact(&mut body).await.unwrap();
+            if tag == wanted {
+                return String::from_utf8_lossy(&body).into_owned();
+            }
+        }
+    };
+    timeout(WAIT_TIMEOUT, read).await.expect("the message does not arrive")
+}
+
+#[test]
+fn request_that_needs_more_input_fails_without_a_lease() {
+    const COPY: &[u8] = b"Q\0\0\0\x16COPY t FROM STDIN\0";
+    const ROW_AND_DONE: &[u8] = b"d\0\0\0\x061\nc\0\0\0\x04";
+    const INSERT_AND_FLUSH: &[u8] = b"P\0\0\0\x20\0INSERT INTO t VALUES (2)\0\0\0\
+        B\0\0\0\x0c\0\0\0\0\0\0\0\0E\0\0\0\x09\0\0\0\0\0H\0\0\0\x04";
+    const SYNC: &[u8] = b"S\0\0\0\x04";
+    run_test(async {
+        let cluster = TestCluster::open("hold.timeout_s = 60", |_| {}).await;
+        let direct = cluster.servers[0].wait_until_client().await;
+        direct.batch_execute("CREATE TABLE t (n int)").await.unwrap();
+        let mut begun = Vec::new();
+        for (start, reply, rest) in [(COPY, b'G', ROW_AND_DONE), (INSERT_AND_FLUSH, b'C', SYNC)] {
+            let mut socket = raw(cluster.write, "postgres", "postgres").await;
+            socket.write_all(start).await.unwrap();
+            next_message(&mut socket, reply).await;
+            begun.push((socket, rest));
+        }
+        // From here on, the proxy needs a lease and gets none.
+        cluster.configure(LINES);
+        cluster.console().await.batch_execute("reload").await.unwrap();
+        for (mut socket, rest) in begun {
+            socket.write_all(rest).await.unwrap();
+            let error = next_message(&mut socket, b'E').await;
+            // As in a failover, a statement outside a transaction block has no known outcome.
+            assert!(error.contains("C08007\0"), "{error}");
+            assert_eq!(next_message(&mut socket, b'Z').await, "I");
+        }
+        assert_eq!(direct.query_one("SELECT count(*) FROM t", &[]).await.unwrap().get::<_, i64>(0), 0);
     });
 }
 
