@@ -274,9 +274,12 @@ impl World {
                     .get(&id)
                     .is_some_and(|c| c.known.term != self.front.proxies[proxy].merged.term);
                 if over && !self.has_mutation(Env::TermOutlived) {
-                    // The connection's term has ended. A running request is allowed to finish, but a new one
-                    // must not start.
-                    if !self.front.apps[app].session.is_busy() {
+                    // The connection's term has ended. A running request may still complete, but gets no more
+                    // input. One that needs input fails when the next term opens.
+                    let session = &self.front.apps[app].session;
+                    let is_term_open = self.routed_primary(proxy).is_some();
+                    let may_wait = session.completes_without_input() || session.is_busy() && !is_term_open;
+                    if !may_wait {
                         self.mark("front: a block was ended with its term");
                         self.lose_connection(app, ConnectionLoss::Silent, None);
                         continue;
