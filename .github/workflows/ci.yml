@@ -36,7 +36,8 @@ jobs:
         with:
           micromamba-version: 2.9.0-0
           init-shell: none
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # tools/build-cache mounts the checkout at a second path.
+      - run: for path in "$GITHUB_WORKSPACE" /usr/src/tanist-ci; do git config --global --add safe.directory "$path"; done
       - run: rustup component add clippy rustfmt
       - uses: actions/cache/restore@v5
         id: cache
