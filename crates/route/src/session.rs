@@ -232,7 +232,13 @@ impl Session {
     /// Whether the server can complete an outstanding request without more input from the client.
     #[must_use]
     pub fn completes_without_input(&self) -> bool {
-        !self.is_mid_request()
+        // The rest of a Parse or Bind is needed only by its own batch. Any other message may be what the
+        // awaited ReadyForQuery depends on.
+        let is_in_later_batch = matches!(
+            self.pending_replies.back(),
+            Some(ExpectedReply::Parse { .. } | ExpectedReply::Bind { .. })
+        );
+        (!self.is_mid_request() || is_in_later_batch)
             && !self.pipeline.is_copying()
             && self.pending_replies.iter().any(ExpectedReply::ends_with_ready)
     }

@@ -1,10 +1,11 @@
 //! Kills the server at every message and byte, and checks the client's replies against the database's
 //! contents.
 
-use route::SessionOptions;
 use route::session::ConnectionLoss;
+use route::{SendPlans, SessionOptions, StatementCache};
 
 use crate::messages::{MessageBuilder, messages, readable};
+use crate::pool::{new_backend, new_session};
 use crate::world::{ScriptStep, ServerCrash, World, run_script};
 
 pub fn step(builder: MessageBuilder, rows: &[u64], block: bool) -> ScriptStep {
@@ -299,5 +300,28 @@ fn replies_are_correct_after_a_partition_at_any_byte() {
         for steps in [simple(), extended(), names(), edge_cases()] {
             every_byte(&steps, options);
         }
+    }
+}
+
+#[test]
+fn a_request_completes_without_input_unless_it_is_the_one_that_is_incomplete() {
+    let long = format!("SELECT '{}'", "x".repeat(2_000_000));
+    let mut bind = Vec::new();
+    wire::put::message(&mut bind, b'B', |to| to.extend_from_slice(&[0; 100_000]));
+    let after = |first: MessageBuilder| [first.0, bind.clone()].concat();
+    for (name, bytes, completes) in [
+        ("a query", query(&long).0, false),
+        ("a Bind", after(MessageBuilder::default().parse("", "SELECT 1")), false),
+        ("a Bind after a whole batch", after(run("SELECT 1").parse("", "SELECT 2")), true),
+    ] {
+        let (mut session, mut backend) = (new_session(SessionOptions::default()), new_backend());
+        let (mut statements, mut out) = (StatementCache::new(0, 1), SendPlans::default());
+        let mut rest = &bytes[..bytes.len() - 1];
+        for _ in 0..10 {
+            out.clear();
+            rest = &rest[session.front(&mut statements, Some(&mut backend), rest, &mut out).bytes..];
+        }
+        assert!(session.is_mid_request(), "{name}");
+        assert_eq!(session.completes_without_input(), completes, "{name}");
     }
 }
