@@ -43,7 +43,7 @@ jobs:
         id: cache
         with:
           path: ~/.cache/tanist
-          key: tanist-${{ hashFiles('Cargo.*', '.cargo/config.toml', 'tools/*') }}-success
+          key: tanist-${{ hashFiles('Cargo.*', '.cargo/*.toml', '.github/workflows/ci.yml', 'tools/*') }}-success
           restore-keys: tanist-
       - name: Run the tests of make test-all
         run: .ci/run
@@ -52,7 +52,7 @@ jobs:
         if: ${{ !cancelled() && steps.cache.outputs.cache-hit != 'true' }}
         with:
           path: ~/.cache/tanist
-          key: tanist-${{ hashFiles('Cargo.*', '.cargo/config.toml', 'tools/*') }}-${{ job.status }}
+          key: tanist-${{ hashFiles('Cargo.*', '.cargo/*.toml', '.github/workflows/ci.yml', 'tools/*') }}-${{ job.status }}
       - uses: actions/upload-artifact@v6
         if: failure()
         with:
