@@ -203,6 +203,22 @@ pub async fn raw(port: u16, user: &str, database: &str) -> TcpStream {
     socket
 }
 
+/// The body of the next message with this tag. An error before it fails the test.
+pub async fn next_message(socket: &mut TcpStream, wanted: u8) -> Vec<u8> {
+    let read = async {
+        loop {
+            let tag = socket.read_u8().await.unwrap();
+            let mut body = vec![0; socket.read_u32().await.unwrap() as usize - 4];
+            socket.read_exact(&mut body).await.unwrap();
+            if tag == wanted {
+                return body;
+            }
+            assert_ne!(tag, b'E', "{}", String::from_utf8_lossy(&body));
+        }
+    };
+    tokio::time::timeout(WAIT_TIMEOUT, read).await.unwrap()
+}
+
 /// Connects with the password `secret`.
 pub async fn connect(port: u16, user: &str, database: &str) -> Result<Client, Error> {
     connect_with(port, user, database, "secret").await

@@ -1,11 +1,10 @@
 //! Heartbeats reach a waiting client between whole messages, unless the proxy is cut off.
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 use crate::cluster::{ONE_THREAD, TestCluster, member};
-use crate::harness::{WAIT_TIMEOUT, run_test, wait_until};
+use crate::harness::{next_message, run_test, wait_until};
 
 const HEARTBEAT: &[u8] = b"tanist_proxy.heartbeat\0on\0";
 /// Receiving this many heartbeats takes longer than the proxy needs to detect that it is cut off from the
@@ -33,20 +32,8 @@ impl RawClient {
         self.0.write_all(&[tag, &length, body, b"\0"].concat()).await.unwrap();
     }
 
-    /// The body of the next message with this tag.
     async fn next(&mut self, wanted: u8) -> Vec<u8> {
-        let read = async {
-            loop {
-                let tag = self.0.read_u8().await.unwrap();
-                let mut body = vec![0; self.0.read_u32().await.unwrap() as usize - 4];
-                self.0.read_exact(&mut body).await.unwrap();
-                if tag == wanted {
-                    return body;
-                }
-                assert_ne!(tag, b'E', "{}", String::from_utf8_lossy(&body));
-            }
-        };
-        timeout(WAIT_TIMEOUT, read).await.unwrap()
+        next_message(&mut self.0, wanted).await
     }
 
     async fn expect_heartbeats(&mut self, count: usize) {

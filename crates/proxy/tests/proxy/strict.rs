@@ -3,14 +3,12 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::io::AsyncWriteExt as _;
 
 use crate::cluster::{TestCluster, member};
 use crate::harness::{
-    WAIT_TIMEOUT, code_and_message, connect, raw, refused, run_test, wait_until, wait_until_closed,
-    wait_until_some,
+    WAIT_TIMEOUT, code_and_message, connect, next_message, raw, refused, run_test, wait_until,
+    wait_until_closed, wait_until_some,
 };
 
 const LINES: &str = r#"
@@ -209,21 +207,6 @@ fn query_sent_before_the_lease_expired_completes() {
     });
 }
 
-/// Reads messages until one has this tag, and returns its body.
-async fn next_message(socket: &mut TcpStream, wanted: u8) -> String {
-    let read = async {
-        loop {
-            let tag = socket.read_u8().await.unwrap();
-            let mut body = vec![0; socket.read_u32().await.unwrap() as usize - 4];
-            socket.read_exact(&mut body).await.unwrap();
-            if tag == wanted {
-                return String::from_utf8_lossy(&body).into_owned();
-            }
-        }
-    };
-    timeout(WAIT_TIMEOUT, read).await.expect("the message does not arrive")
-}
-
 #[test]
 fn request_that_needs_more_input_fails_without_a_lease() {
     const COPY: &[u8] = b"Q\0\0\0\x16COPY t FROM STDIN\0";
@@ -247,10 +230,10 @@ fn request_that_needs_more_input_fails_without_a_lease() {
         cluster.console().await.batch_execute("reload").await.unwrap();
         for (mut socket, rest) in begun {
             socket.write_all(rest).await.unwrap();
-            let error = next_message(&mut socket, b'E').await;
+            let error = String::from_utf8(next_message(&mut socket, b'E').await).unwrap();
             // As in a failover, a statement outside a transaction block has no known outcome.
             assert!(error.contains("C08007\0"), "{error}");
-            assert_eq!(next_message(&mut socket, b'Z').await, "I");
+            assert_eq!(next_message(&mut socket, b'Z').await, b"I");
         }
         assert_eq!(direct.query_one("SELECT count(*) FROM t", &[]).await.unwrap().get::<_, i64>(0), 0);
     });
